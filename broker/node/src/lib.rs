@@ -1,4 +1,5 @@
-//! A node of the broker: tasks, sockets, files and clocks around the state machines of `warren-core` and `warren-replication`.
+//! A broker node: the tasks, sockets, files and clocks around the state machines of `warren-core`
+//! and `warren-replication`.
 //!
 //! ```text
 //! listener ─▶ connection (one task each) ──▶ shard (one task each) ──▶ log thread (one)
@@ -7,13 +8,15 @@
 //!                └─▶ metadata (one task) ─▶ topology snapshot, read by all
 //! ```
 //!
-//! The state machines implement all rules of AMQP. This crate moves their inputs and outputs.
+//! The state machines implement all rules of AMQP. This crate does their I/O, and enforces the
+//! memory budget that `warren-budget` keeps.
 //!
 //! A shard never waits for a connection, because delivery credit limits the messages that it sends.
-//! A connection waits for busy shards and does not read from its client meanwhile. This slows down
-//! publishers when a queue, the disk or a socket is full.
+//! A connection waits for busy shards and stops reading from its client in the meantime. This
+//! applies backpressure to publishers when a queue, the disk or a socket is full.
 //!
-//! This crate knows neither the management API nor backups. `warren-management` and `warren-backup` import it.
+//! The management API and backups are in `warren-management` and `warren-backup`, which depend on
+//! this crate.
 //!
 //! # Order of calls
 //!
@@ -22,7 +25,7 @@
 //! 3. [`start_tasks`](lifecycle::Startup::start_tasks) returns the [`Node`](lifecycle::Node). Other crates now take the
 //!    [`Handles`](lifecycle::Handles) that they need.
 //! 4. [`serve`](lifecycle::Node::serve) accepts clients.
-//! 5. [`stop`](lifecycle::Node::stop) closes the connections and completes the log.
+//! 5. [`stop`](lifecycle::Node::stop) closes the connections and flushes the message log.
 //!
 //! # Modules
 //!
@@ -30,18 +33,18 @@
 //!
 //! | modules | contain |
 //! | --- | --- |
-//! | `lifecycle` | the start and the end of a node, and the handles of each task |
-//! | `amqp_server`, `metrics_server` | a task for each AMQP connection; the pages of probes and Prometheus |
+//! | `lifecycle` | startup, shutdown, and wiring the tasks together |
+//! | `amqp_server`, `metrics_server` | a task for each AMQP connection; Kubernetes probes and Prometheus metrics |
 //! | `cluster`, `metadata` | connections to other nodes, and the work of a follower; the task that changes the topology |
 //! | `shard` | the tasks that own the queues, and the one that routes dead letters |
-//! | `node_log`, `paging` | replay, checkpoints, compaction and repair of the log; transient messages on disk |
-//! | `overload` | limits on incomplete messages, large messages, routes and virtual hosts |
-//! | `statistics` | the numbers of queues and connections, collected on request |
+//! | `node_log`, `paging` | replay, checkpoints, compaction and repair of the message log; transient messages on disk |
+//! | `overload` | memory budget enforcement for input and large messages; virtual host quotas |
+//! | `statistics` | queue and connection statistics, collected on request |
 //! | `connections` | the registry of open connections, with their unread output |
 //! | `authentication`, `consensus` | passwords and tokens; this node's role, and the commit of records |
 //! | `mailbox`, `network` | the channels between tasks; accepted sockets, TLS and the HTTP server |
-//! | `alarms`, `cluster_name` | the memory and disk alarms; the name that administrators give the cluster |
-//! | `observability`, `throttling`, `clock` | counters, problems, traces and the audit log; rate limiters and permits; the clocks and the lease |
+//! | `alarms`, `cluster_name` | memory measurement, and the memory and disk alarms; the name that administrators give the cluster |
+//! | `observability`, `throttling`, `clock` | metrics, health issues, traces and the audit log; rate limiters and permits; the clocks and the lease |
 //! | `limits` | sizes and timeouts, with the effect of reaching each |
 
 pub mod alarms;

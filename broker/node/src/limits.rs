@@ -1,562 +1,606 @@
-//! The limits of a node, with the effect of reaching each of them.
-//! `warren_core::limits` has those of the state machines, `warren_platform::limits` those of sockets, and
-//! `broker/management/src/limits.rs` those of the management API.
+//! A node's size limits and timeouts, and what happens when each is reached.
+//!
+//! Limits on memory classes are in [`warren_budget`], those of the state machines in
+//! `warren_core::limits`, socket limits in `warren_platform::limits`, and management API limits in
+//! `broker/management/src/limits.rs`.
 
 use std::num::NonZeroU16;
 use std::time::Duration;
 
-/// The number of shards with queues. Each queue's record contains its shard, so this number may
-/// grow but not shrink.
+/// Number of shards that hold queues. Each queue's shard is persisted, so this number may grow but
+/// must never shrink.
 pub(crate) const SHARDS: NonZeroU16 = NonZeroU16::new(32).expect("32 is not 0");
 
-/// Connections that wait in the kernel to be accepted, per port. The kernel also applies
-/// `net.core.somaxconn`. It ignores further connections, and their clients try again after a
-/// second.
+/// Length of each port's accept queue, which the kernel caps at `net.core.somaxconn`. When it is
+/// full, the kernel ignores new connections and clients retry after a second.
 pub(crate) const LISTEN_BACKLOG: u32 = 4_096;
 
-/// Bytes of one read during an alarm. Thousands of publishers may be blocked after such a read, and
-/// each keeps its bytes until the alarm ends.
+/// Socket read size during an alarm. It is small because thousands of publishers may be blocked
+/// after one read, and each holds its bytes until the alarm clears.
 pub(crate) const ALARM_READ_BYTES: usize = 8 << 10;
 
-/// Bytes that a user may publish per second during a memory alarm. Users with more are blocked.
+/// Highest publish rate at which a user counts as a low-volume publisher, and so may keep
+/// publishing during a memory alarm.
 pub(crate) const LIGHT_BYTES_PER_SECOND: u64 = 128 << 10;
 
-/// Capacity of the cache of users' publishes. An evicted user
-/// starts without publishes.
+/// Number of users whose publish volume is tracked. An evicted user starts again from zero.
 pub(crate) const PUBLISHING_USERS: usize = 1_000;
 
-/// Unread bytes in the socket of a blocked client from which the end of its connection may be stuck behind them.
+/// Unread socket data at which a blocked client is probed with heartbeats, because its FIN could be
+/// stuck behind data that it can't send.
 pub(crate) const PROBED_UNREAD_BYTES: u64 = 16 << 10;
 
-/// Interval of the heartbeats and TCP keepalive probes that test whether a blocked client is alive.
+/// Interval between the heartbeats and TCP keepalive probes that check whether a blocked client is
+/// alive.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Time after which the connection of a blocked client ends if its host acknowledges no probe.
+/// How long a blocked client's host may leave probes unacknowledged before the connection is
+/// closed.
 pub(crate) const PROBE_TIMEOUT_MILLIS: u32 = 15_000;
 
-/// Interval in which a blocked connection checks whether its client has closed it, and asks for space again.
+/// How often a blocked connection checks whether its client has disconnected, and retries a pending
+/// storage quota reservation.
 pub(crate) const CLOSED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Delay of a connection's timer from which the node counts as stalled. The client then gets more time for its heartbeat.
+/// If a connection's timer fires more than this late, the node assumes that it stalled itself and
+/// extends the client's heartbeat deadline.
 pub(crate) const STALL: Duration = Duration::from_secs(1);
 
-/// Share of the memory limit for one read from each client that a follower forwards. More clients get smaller reads.
+/// A follower's reads from all forwarded clients together may use 1/N of the memory limit. The more
+/// clients there are, the smaller each read.
 pub(crate) const FORWARDING_SHARE: u64 = 16;
 
-/// Bytes of one read while incomplete frames and messages use most of their memory, or a follower forwards thousands of clients.
+/// Smallest socket read size while input is within its memory budget. Reads shrink towards it as
+/// the budget fills up, or as a follower forwards more clients.
 pub(crate) const READ_BYTES_MIN: usize = 4 << 10;
 
-/// Bytes of one read while they exceed their memory, or unread output exceeds its own.
+/// Socket read size while incomplete input or unread output is over budget.
 pub(crate) const FULL_READ_BYTES: usize = 512;
 
-/// Unused bytes in the buffer of an incomplete frame. A buffer with more is shrunk.
+/// Spare capacity that the buffer of an incomplete frame may keep. Any more is released.
 pub(crate) const PARTIAL_SLACK_BYTES: usize = 8 << 10;
 
-/// Time for which a connection with an incomplete message waits while all of them use too much memory.
+/// How long a connection stops reading when incomplete input or in-transit publishes are over
+/// budget.
 pub const INPUT_MEMORY_PAUSE: Duration = Duration::from_millis(10);
 
-/// Time for which a connection with a part of a frame waits in that case. Thousands of them may wait.
+/// How long a connection that holds a partial frame extends its pause while incomplete input is
+/// still over budget. It is long because thousands of connections may be polling.
 pub(crate) const PARTIAL_FRAME_PAUSE: Duration = Duration::from_millis(100);
 
-/// Messages that a publisher may send to queues whose consumers are behind before it waits for them. A publisher with few
-/// messages hardly waits.
+/// Messages that a publisher may send to queues with lagging consumers before backpressure pauses
+/// it. Low-volume publishers are therefore rarely paused.
 pub(crate) const OUTRUN_MESSAGES: u32 = 100;
 
-/// Time after which a publisher checks again whether the consumers of its queue are still behind.
+/// How often a publisher under backpressure checks whether the queue's consumers have caught up.
 pub(crate) const OUTRUN_PAUSE: Duration = Duration::from_millis(1);
 
-/// Maximum time for which a publisher waits for the consumers of its queue before it may publish more.
+/// Longest single pause of a publisher that is waiting for a queue's consumers to catch up.
 pub(crate) const OUTRUN_TIME: Duration = Duration::from_millis(50);
 
-/// Minimum time between two searches for the connections with the most incomplete input.
+/// Minimum interval between scans for the connections that hold the most incomplete input.
 pub(crate) const INPUT_SEARCH_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Unsent bytes of a connection. Beyond this, the node does not read from the client.
+/// Maximum unsent output per connection. At this size the node stops adding deliveries and stops
+/// reading from the client.
 pub(crate) const UNSENT_BYTES: usize = 1 << 20;
 
-/// Unsent bytes that each connection may have, even if clients that do not read use much memory.
+/// Unsent output that a connection may always buffer, even when the output budget is used up.
 pub(crate) const UNSENT_BYTES_MIN: usize = 32 << 10;
 
-/// Bytes that the kernel keeps for a client beyond those in flight. The last segment may add as many.
+/// Unsent bytes that the kernel buffers per client, on top of those in flight
+/// (`TCP_NOTSENT_LOWAT`). The last segment can double this.
 pub(crate) const SOCKET_UNSENT_BYTES: u32 = 64 << 10;
 
-/// Share of the memory limit up to which the kernel may enlarge the receive buffer of a client's socket.
+/// The kernel may grow a client socket's receive buffer to 1/N of the memory limit.
 pub(crate) const RECEIVE_BUFFER_SHARE: u64 = 2_048;
 
-/// Size of a receive buffer that is allowed with any memory limit. Each socket of Linux begins with half of it.
+/// Receive buffer size that is allowed however low the memory limit is. Linux starts each socket at
+/// half of this.
 pub(crate) const RECEIVE_BUFFER_BYTES_MIN: u64 = 256 << 10;
 
-/// Received bytes between two checks of a receive buffer's size.
+/// Bytes received on a socket between checks of its receive buffer size.
 pub(crate) const RECEIVE_BUFFER_CHECK_BYTES: usize = 32 << 10;
 
-/// Share of the memory limit that the buffers of all sockets may use, unless half of the free memory is more. Beyond it, the node resets connections.
+/// All socket buffers together may use 1/N of the memory limit, or half of the free memory if that
+/// is more. Beyond that, the node resets connections.
 pub(crate) const SOCKET_MEMORY_SHARE: u64 = 4;
 
-/// The same share while the process itself needs nearly all memory.
+/// Socket buffers may always use 1/N of the memory limit, even when the process itself needs nearly
+/// all of it.
 pub(crate) const SOCKET_MEMORY_SHARE_MIN: u64 = 32;
 
-/// Interval between two checks for clients that do not read.
+/// How often the node checks for clients that aren't reading their output.
 pub(crate) const UNREAD_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Time after which a write to a full socket is tried although the kernel has not reported space. Less than
-/// [`UNREAD_INTERVAL`], so that each check tries it.
+/// How long to wait before retrying a write to a full socket that the kernel hasn't reported as
+/// writable. Shorter than [`UNREAD_INTERVAL`], so that every check includes a retry.
 pub(crate) const FULL_SOCKET_RETRY: Duration = Duration::from_millis(100);
 
-/// Time for which a consumer may leave its output unread, if the output is on disk. It is the default of the consumer timeout.
-/// Other clients that do not read have [`SEND_TIMEOUT`](warren_platform::limits::SEND_TIMEOUT).
+/// How long a consumer may go without reading once its output has been paged to disk. Matches the
+/// default consumer timeout. Other clients that stop reading get
+/// [`SEND_TIMEOUT`](warren_platform::limits::SEND_TIMEOUT).
 pub(crate) const BUSY_CONSUMER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
-/// Bytes of the memory limit for each consumer that gets [`BUSY_CONSUMER_TIMEOUT`]. The buffers of its full socket cannot go
-/// to disk. Those of TLS alone have about 100 kB.
+/// One stalled consumer per this many bytes of the memory limit is granted
+/// [`BUSY_CONSUMER_TIMEOUT`]. The number is limited because socket and TLS buffers can't be paged
+/// out, and TLS alone takes about 100 kB.
 pub(crate) const MEMORY_PER_BUSY_CONSUMER: u64 = 1 << 20;
 
-/// Bytes of a follower's memory limit for each forwarded client that does not read. The follower keeps more of them than the
-/// leader does.
+/// A follower tolerates one stalled forwarded client per this many bytes of its memory limit, which
+/// is twice as many clients as the leader does.
 pub(crate) const MEMORY_PER_STALLED_CLIENT: u64 = MEMORY_PER_BUSY_CONSUMER / 2;
 
-/// Share of the volume's spare space that unread output may use. Beyond it, output stays in memory.
+/// Unread output may be paged to 1/N of the volume's spare space. The rest stays in memory.
 pub(crate) const PAGED_OUTPUT_DISK_SHARE: u64 = 4;
 
-/// Multiple of the memory limit that unread output may use on a large volume. It bounds the memory of the lists of pages.
+/// Cap on paged-out unread output, as a multiple of the memory limit. It bounds the memory needed
+/// to track the pages on a large volume.
 pub(crate) const PAGED_OUTPUT_MEMORY_FACTOR: u64 = 8;
 
-/// Bytes of output that a connection reads from the disk at a time.
+/// Size of the chunks in which a connection reads its paged output back from disk.
 pub(crate) const PAGED_OUTPUT_PART_BYTES: usize = 16 << 10;
 
-/// Unread bytes of a consumer that stay in memory, both before and behind its output on disk.
+/// Bytes that a stalled consumer keeps in memory on each side of its paged output.
 pub(crate) const KEPT_OUTPUT_BYTES: usize = 512;
 
-/// Connections that read their output from the disk at the same time.
+/// Maximum number of connections reading paged output from disk concurrently.
 pub(crate) const PAGED_OUTPUT_READERS: usize = 8;
 
-/// Checks without a read after which the node frees the memory of a client's output. Near the memory limit, one is enough.
+/// Consecutive checks that a client may go without reading before the node reclaims the memory of
+/// its output. At the memory hard stop, one check is enough.
 pub(crate) const UNREAD_CHECKS: u32 = 8;
 
-/// Time that settlements wait for other commands to share a log entry. After a crash, messages
-/// acknowledged in that time may be redelivered.
+/// How long settlements are held back so that they can be batched into a log entry with other
+/// commands. Messages acknowledged in this window may be redelivered after a crash.
 pub(crate) const SETTLE_DELAY: Duration = Duration::from_millis(50);
 
-/// Maximum sleep of a shard with a deadline in its queues. Deadlines may be years away, which
-/// timers cannot represent.
+/// Longest that a shard sleeps while waiting for a queue deadline. Deadlines can be years away,
+/// which timers can't represent.
 pub(crate) const LONGEST_SLEEP: Duration = Duration::from_secs(60);
 
-/// Interval between two samples of rates, as RabbitMQ's `collect_statistics_interval`.
+/// How often rates are sampled. Equivalent to RabbitMQ's `collect_statistics_interval`.
 pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Samples of the node that charts can show: an hour.
+/// Number of node-wide samples kept for charts, which covers one hour.
 pub(crate) const HISTORY_SAMPLES: usize = 720;
 
-/// Samples of all active queues that charts can show, of 48 bytes each. A further sample removes the oldest ones.
+/// Total number of per-queue samples kept for charts, at 48 bytes each. The oldest are dropped
+/// first.
 pub(crate) const QUEUE_HISTORY_SAMPLES: usize = 65_536;
 
-/// Time in which a connection has to report its statistics. After that, its last report is used.
+/// How long to wait for a connection to report its statistics before falling back to its previous
+/// report.
 pub(crate) const DESCRIBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Age at which a connection's report is requested again.
+/// How long a connection's statistics report is cached.
 pub(crate) const DESCRIPTION_LIFETIME: Duration = Duration::from_secs(1);
 
-/// Bytes of one chunk of a per-object metrics page.
+/// Chunk size for streaming a per-object metrics page.
 pub(crate) const SCRAPE_PIECE_BYTES: usize = 64 << 10;
 
-/// Per-object metrics pages that are written at once. Further requests get status 503.
+/// Maximum number of concurrent per-object metrics scrapes. Further requests get status 503.
 pub(crate) const SCRAPES: usize = 2;
 
-/// Total time that the node waits for the reader of a per-object metrics page. After that, the
-/// response is cancelled.
+/// Total time that the node waits for a client to read a per-object metrics page before aborting
+/// the response.
 pub(crate) const SCRAPE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time for which all requests for `/metrics` get the same page.
+/// How long the `/metrics` page is cached.
 pub(crate) const SUMS_LIFETIME: Duration = Duration::from_secs(1);
 
-/// Bytes of one read from the page cache, when a backlog is delivered.
+/// Size of one read from the page cache when delivering a backlog.
 pub(crate) const READ_AHEAD_BYTES: u32 = 256 << 10;
 
-/// Share of the memory limit that read-aheads may use, which messages on their way to consumers keep
-/// in memory. With more, a message gets its own copy.
+/// Read-ahead buffers pinned by in-flight deliveries may use 1/N of the memory limit. Beyond that,
+/// messages are copied out of the buffer.
 pub(crate) const SHARED_READS_SHARE: u64 = 16;
 
-/// Cached reads of a shard, each up to [`READ_AHEAD_BYTES`]. With more backlogs at once, the least
-/// recently used read is evicted.
+/// Read-ahead buffers cached per shard, each up to [`READ_AHEAD_BYTES`]. The least recently used
+/// one is evicted.
 pub(crate) const READ_AHEADS: usize = 4;
 
-/// Maximum distance in bytes between two messages of a queue for a read-ahead.
+/// Largest gap in bytes between a queue's messages in the message log for which read-ahead is used.
 pub(crate) const READ_AHEAD_GAP: u32 = 4 << 10;
 
-/// Maximum distance in bytes between two messages of a cold queue that the disk reads with one request. At 3,000 reads and
-/// 125 MiB a second, a request costs as much as 42 KiB.
+/// Largest gap in bytes between a cold queue's messages that is still covered by a single disk
+/// request. At 3,000 IOPS and 125 MiB/s, a request costs as much as reading 42 KiB.
 pub(crate) const READ_AHEAD_MERGED_GAP: u32 = 16 << 10;
 
-/// Threads that pass the requests of cold queues to the disk.
+/// Threads that issue disk read-ahead requests for cold queues.
 pub(crate) const READ_AHEAD_THREADS: usize = 4;
 
-/// Threads that wait for the next message of a cold queue. Further queues wait for a thread, while the disk already reads
-/// their messages.
+/// Threads that block on loading the next message of a cold queue. Further queues wait for a
+/// thread, but their read-ahead is already under way.
 pub(crate) const LOAD_THREADS: usize = 16;
 
-/// Bytes of messages in one compaction record. A larger message has a record of its own.
+/// Maximum message bytes per compaction record. A larger message gets a record of its own.
 pub(crate) const COMPACTION_BYTES: usize = 256 << 10;
 
-/// Compaction records that may be uncommitted at once. Entries of clients wait behind them.
+/// Maximum number of uncommitted compaction records. It is low because client entries queue up
+/// behind them.
 pub(crate) const COMPACTION_RECORDS: usize = 4;
 
-/// Share of the memory limit that the plan of a compaction may use.
+/// A compaction plan may use 1/N of the memory limit.
 pub(crate) const COMPACTION_MEMORY_SHARE: u64 = 16;
 
-/// Maximum references from queues to the messages of one compaction. They need up to 64 MiB.
+/// Maximum number of queue-to-message references in one compaction. They take up to 64 MiB.
 pub(crate) const COMPACTION_REFERENCES: u64 = 1 << 20;
 
-/// References of a compaction while memory is short. They need up to 256 KiB.
+/// Number of queue-to-message references that a compaction may handle even when the memory budget
+/// has nothing to spare. They take up to 256 KiB.
 pub(crate) const COMPACTION_REFERENCES_MIN: u64 = 4_096;
 
-/// Interval in which dead letters may grow by a number of bytes during a memory alarm.
+/// How often the memory allowance for dead letters is renewed during a memory alarm.
 pub(crate) const DEAD_LETTER_MEMORY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Interval between two measurements of the free disk space. Each new segment causes another one.
+/// How often free disk space is measured. It is also measured for each new segment.
 pub(crate) const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Bytes of the memory limit for each expired message that may wait in a shard to be dead-lettered. At 64 bytes each,
-/// those of all shards use an eighth of the limit.
+/// Each shard may hold one expired message awaiting dead-lettering per this many bytes of the
+/// memory limit. At 64 bytes each, all shards together use an eighth of the limit.
 pub(crate) const MEMORY_PER_WAITING_DEAD_LETTER: u64 = 16 << 10;
 
-/// Share of the memory limit for the busy ordering keys of all shards. Beyond it, messages with further keys stay in line.
+/// Busy ordering keys across all shards may use 1/N of the memory limit. Beyond that, messages with
+/// other keys wait in their queue.
 pub(crate) const KEY_MEMORY_SHARE: u64 = 4;
 
-/// Bytes in its next queues from which a dead letter or delayed message waits until they fit below the memory watermark.
+/// A dead letter or delayed message that adds at least this many bytes to its target queues is held
+/// back until it fits below the memory watermark.
 pub(crate) const LARGE_FANOUT_BYTES: u64 = 16 << 10;
 
-/// Share of the disk space that is left for dead letters during a disk alarm, which they may use until the next measurement.
+/// During a disk alarm, dead letters may use 1/N of the disk space left for them between one
+/// measurement and the next.
 pub(crate) const DEAD_LETTER_SPACE_SHARE: u64 = 8;
 
-/// Share of the watermark that the transient messages of one shard may use while memory is short. All shards together
-/// keep a quarter of it.
+/// While memory is short, each shard may keep transient messages up to 1/N of the watermark in
+/// memory. That is a quarter of the watermark for all shards together.
 pub(crate) const PAGING_ALLOWANCE_SHARE: u64 = 128;
 
-/// Share of the watermark that pages may have before the disk has written them. Beyond it, shards that have to page
-/// out accept no inputs.
+/// Pages not yet synced to disk may take up 1/N of the watermark. Beyond that, shards that need to
+/// page out stop accepting input.
 pub(crate) const UNSYNCED_PAGES_SHARE: u64 = 5;
 
-/// Bytes of messages in one page, unless it has only one. A page keeps its disk space until all of them are removed.
+/// Maximum message bytes per page; a larger message gets its own page. A page's disk space is freed
+/// only once all its messages are gone.
 pub(crate) const PAGE_BYTES: usize = 256 << 10;
 
-/// Time after which a shard that pages messages out continues with its other work.
+/// How long a shard pages out messages before returning to its other work.
 pub(crate) const PAGING_TURN: Duration = Duration::from_millis(2);
 
-/// Bytes that a shard pages out between two checks of [`PAGING_TURN`].
+/// Bytes that a shard pages out before checking whether [`PAGING_TURN`] has elapsed.
 pub(crate) const PAGING_STEP_BYTES: u64 = 1 << 20;
 
-/// Interval at which a shard checks whether the disk has caught up with the pages.
+/// How often a shard that is waiting to page out checks whether the disk has caught up.
 pub(crate) const PAGING_WAIT: Duration = Duration::from_millis(2);
 
-/// Maximum interval between two measurements of memory. Near the watermark the interval is shorter.
+/// Longest interval between memory measurements. The interval shrinks near the watermark.
 pub const MEMORY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Minimum interval between two measurements of memory.
+/// Shortest interval between memory measurements.
 pub(crate) const MEMORY_INTERVAL_MIN: Duration = Duration::from_millis(20);
 
-/// Assumed rate of new messages in bytes per second. The interval between two measurements of
-/// memory is based on it.
+/// Assumed rate of memory growth in bytes per second, used to schedule the next memory measurement.
 pub(crate) const MEMORY_FILL_BYTES: u64 = 1 << 30;
 
-/// Measurements of memory between two reads of the memory limit.
+/// The memory limit is reread after this many memory measurements, in case the pod was resized.
 pub(crate) const MEASUREMENTS_PER_LIMIT_READ: u32 = 40;
 
-/// Batches of inputs that a shard handles before it checks the log again.
+/// Input batches that a shard handles before checking for results from the message log again.
 pub(crate) const SHARD_BATCHES_AT_ONCE: usize = 64;
 
-/// Bytes of routed dead letters that are sent to their shards together. The last message may exceed
-/// it. The router waits for shards whose inbox is full, so a message for many queues uses limited
-/// memory.
+/// Size at which a batch of routed dead letters is sent to the shards; the last message may
+/// overshoot. The router waits when an inbox is full, which bounds the memory used by a large
+/// fan-out.
 pub(crate) const DEAD_LETTER_BATCH_BYTES: u64 = 256 << 10;
 
-/// Queues of one virtual host for whose dead letters requests wait, counted once for each request. The last request may
-/// exceed the limit. Further ones that would have to wait get 406.
+/// Maximum number of dead-letter flushes that requests in one virtual host may be waiting for,
+/// counted per request and queue. The last request may overshoot. Further requests that need a
+/// flush fail with 406.
 pub(crate) const FLUSHES_OF_VHOST: usize = 10_000;
 
-/// Flushes that one request waits for, one after the other. The dead letters of the first can become dead letters again in
-/// their next queue. A retry loop would need any number.
+/// Maximum number of consecutive dead-letter flushes per request. Flushed messages can be
+/// dead-lettered again by their target queue, and a retry loop would never finish.
 pub(crate) const FLUSH_ROUNDS: u8 = 2;
 
-/// The longest wait of a request for dead letters, from its arrival. It is below the timeout of the management API.
+/// How long after its arrival a request may wait for dead letters to be flushed. Shorter than the
+/// management API's timeout.
 pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Batches of events that the dead-letter task receives at once.
+/// Maximum number of event batches that the dead-letter task receives at a time.
 pub(crate) const DEAD_LETTER_BATCHES_AT_ONCE: usize = 64;
 
-/// Time for which the metadata task compares queues with changed policies before it handles other
-/// requests.
+/// How long the metadata task spends matching queues against changed policies before it serves
+/// other requests.
 pub(crate) const RECONFIGURATION_STEP: Duration = Duration::from_millis(5);
 
-/// Requests in one entry of the metadata's log.
+/// Maximum number of requests batched into one metadata log entry.
 pub const METADATA_REQUESTS_AT_ONCE: usize = 256;
 
-/// Time in which all shards have to respond to a readiness probe. It is below Kubernetes' timeout
-/// of one second.
+/// Deadline for all shards to answer a readiness probe. Just under Kubernetes' one-second timeout.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_millis(900);
 
-/// Age of the last measurement of memory at which the liveness probe fails. The measurement is due
-/// four times a second.
+/// The liveness probe fails if memory hasn't been measured for this long. It is normally measured
+/// at least four times a second.
 pub(crate) const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time in which the files of the default user, or the node's own token, have to be readable for a
-/// login.
+/// How long a login waits to read the default user's secret files or the node's own token.
 pub(crate) const SECRET_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Refused logins, failed TLS handshakes and refused HTTP requests with a log line of their own,
-/// per source address or user and [`LOG_SAMPLE_INTERVAL`]. The others are logged as a count.
+/// Failures (refused logins, failed TLS handshakes, refused HTTP requests) logged individually per
+/// source address or user in each [`LOG_SAMPLE_INTERVAL`]. The rest are logged as a count.
 pub(crate) const LOGGED_FAILURES: u32 = 60;
-/// See [`LOGGED_FAILURES`].
+/// Window for rate-limiting log lines about repeated failures. See [`LOGGED_FAILURES`].
 pub(crate) const LOG_SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Source addresses or users that are counted separately in one [`LOG_SAMPLE_INTERVAL`]. Further
-/// ones share one count.
+/// Source addresses or users whose failures are counted separately in each [`LOG_SAMPLE_INTERVAL`].
+/// Any others go into a single combined count.
 pub(crate) const SAMPLED_CAUSES: usize = 1_000;
 
-/// Interval between two audit log lines about a user that uses the management API from one source
+/// Minimum interval between audit log lines for a user's management API logins from one source
 /// address.
 pub(crate) const LOGIN_LOG_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Capacity of the cache of these users. The cache keeps up to twice as many, and evicted users are
-/// logged again.
+/// Capacity of the cache of recently audited management API logins. It holds up to twice this many
+/// entries, and evicted users are logged again.
 pub(crate) const LOGGED_HTTP_USERS: usize = 4_096;
 
-/// Connections before their login. Another one replaces the oldest.
+/// Maximum number of connections that haven't logged in yet. A new connection evicts the oldest one
+/// from the source that has the most.
 pub(crate) const HANDSHAKES: usize = 2_000;
 
-/// Bytes that a client can fill with frames before its login: its properties, and one incomplete frame.
+/// Frame memory that a client can tie up before login: its client properties and one incomplete
+/// frame.
 pub(crate) const HANDSHAKE_FRAME_MEMORY: u64 = 16 << 10;
 
-/// Bytes that all clients may fill before their login even if no memory is free, because consumers have to log in to free some.
+/// Memory that pre-login connections may use in total even when none is free, because consumers
+/// must be able to log in to free some.
 pub(crate) const HANDSHAKE_MEMORY_MIN: u64 = 8 << 20;
 
-/// Time for which a connection before its login cannot be replaced. A login over a slow network
-/// needs several round trips. At the default rate of a port, the oldest connection is far older.
+/// How long a new connection is protected from eviction before login, since a login over a slow
+/// network takes several round trips. At the default accept rate, the oldest connection is far
+/// older than this.
 pub(crate) const HANDSHAKE_TURN: Duration = Duration::from_secs(1);
 
-/// Bytes that a client may send before its login. It is disconnected beyond them. They suffice for
-/// four frames of the initial maximum size, TLS and a certificate.
+/// Bytes that a client may send before login without being disconnected. Enough for TLS, a
+/// certificate, and four frames of the initial maximum size.
 pub(crate) const HANDSHAKE_BYTES: usize = 32 << 10;
 
-/// Total time that the node waits for a client before its login. Every
-/// [`HANDSHAKE_BYTES_PER_SECOND`] received bytes add a second.
+/// Total time that the node waits for data from a client before login. Every
+/// [`HANDSHAKE_BYTES_PER_SECOND`] bytes received add a second.
 pub(crate) const HANDSHAKE_GRACE: Duration = Duration::from_secs(5);
-/// See [`HANDSHAKE_GRACE`].
+/// Minimum rate at which a client must send before login once it has used up [`HANDSHAKE_GRACE`].
 pub(crate) const HANDSHAKE_BYTES_PER_SECOND: u32 = 256;
 
 /// Maximum plaintext in a TLS record (RFC 8446, section 5.1).
 pub(crate) const TLS_RECORD_BYTES: usize = 16 << 10;
 
-/// Bytes that a peer can fill in a TLS session: an incomplete record, a decrypted one, and an unsent one.
+/// Memory that a peer can tie up in a TLS session: one incomplete, one decrypted and one unsent
+/// record.
 pub(crate) const TLS_SESSION_MEMORY: u64 = 3 * TLS_RECORD_BYTES as u64;
 
-/// Output for a client that waits in TLS. After its encryption, it fits into one record for a follower that forwards the client.
+/// Client output buffered in a TLS session. Once encrypted, it still fits into a single record on
+/// the link to a forwarding follower.
 pub(crate) const TLS_CLIENT_OUTPUT_BYTES: usize = TLS_RECORD_BYTES - 256;
 
-/// Connections of other nodes before their first frame. A TLS handshake can need some 30 KiB.
+/// Maximum number of inter-node connections that haven't sent their first frame. Each TLS handshake
+/// can take about 30 KiB.
 pub(crate) const NODE_HANDSHAKES: usize = 512;
 
-/// Connections of proxies on one port that may wait for their PROXY protocol header.
+/// Maximum number of connections per port that are waiting for a PROXY protocol header.
 pub(crate) const PROXY_HEADERS: usize = 2_000;
 
 /// Maximum length of a PROXY protocol header. Cloud load balancers send about 100 bytes.
 pub(crate) const PROXY_HEADER_BYTES: usize = 2 << 10;
 
-/// Time for a PROXY protocol header. A proxy sends the header as soon as it has connected.
+/// Timeout for receiving a PROXY protocol header. Proxies send it right after connecting.
 pub(crate) const PROXY_HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Connections that a port accepts at once before its rate applies. It equals [`HANDSHAKES`].
+/// Burst size of a port's accept rate limit. Equal to [`HANDSHAKES`].
 pub(crate) const ACCEPT_BURST: u32 = 2_000;
 
-/// Connections from one source address that a port accepts at once before the source's rate
-/// applies. It allows all clients behind one address to reconnect. It is half of [`HANDSHAKES`], so
-/// that one source cannot use all of them.
+/// Burst size of the per-source accept rate limit. Large enough for all clients behind one address
+/// to reconnect, but only half of [`HANDSHAKES`], so that one source can't take every slot.
 pub(crate) const ACCEPT_BURST_OF_SOURCE: u32 = 1_000;
 
-/// Capacity of a port's cache of source addresses.
+/// Number of source addresses that each port's accept rate limiter remembers.
 pub(crate) const ACCEPT_SOURCES: usize = 4_096;
 
-/// Passwords that are hashed at once. Each needs [`HASH_BYTES`]. Further logins wait.
+/// Maximum number of concurrent password hashes, each using [`HASH_BYTES`]. Further logins wait.
 pub(crate) const HASHES_AT_ONCE: usize = 2;
 
-/// Memory of a password hash.
+/// Memory needed to hash one password.
 pub(crate) const HASH_BYTES: u64 = 19 << 20;
 
-/// Time for which a login waits for [`HASH_BYTES`] of free memory. One login at a time then continues,
-/// unless the kernel would end the node for it, because an administrator has to log in to free memory.
+/// How long a login waits for the memory budget to admit [`HASH_BYTES`]. After that, logins proceed
+/// one at a time unless that would get the node OOM-killed, because an administrator must be able
+/// to log in to free memory.
 pub(crate) const HASH_MEMORY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Interval at which a login checks for free memory.
+/// How often a login retries reserving memory for its password hash.
 pub(crate) const HASH_MEMORY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Capacity of the cache of correct passwords. A login with
-/// another password needs a hash.
+/// Capacity of the cache of verified passwords. A cache miss costs a hash.
 pub(crate) const VERIFIED_PASSWORDS: usize = 1_024;
 
-/// Capacity of the cache of wrong passwords. A client that
-/// repeats one of them is refused without a hash.
+/// Capacity of the cache of wrong passwords, which lets a repeated attempt be refused without
+/// hashing.
 pub(crate) const REFUSED_PASSWORDS: usize = 4_096;
 
-/// HTTP connections of a port. Another one replaces the connection that has waited longest for a
-/// request. If none waits, it replaces the one with the slowest response, after
-/// [`HTTP_SLOT_TIME`]. Otherwise it is closed.
+/// Maximum number of HTTP connections per port. A new connection evicts the one that has been idle
+/// longest or, failing that, the slowest response older than [`HTTP_SLOT_TIME`]. If there is
+/// neither, the new connection is closed.
 pub(crate) const HTTP_CONNECTIONS: usize = 512;
 
-/// Bytes of the memory limit for each HTTP connection of a port, so a small node has fewer than [`HTTP_CONNECTIONS`]. The
-/// buffers of one connection can have 60 KiB.
+/// A port allows one HTTP connection per this many bytes of the memory limit, so small nodes get
+/// fewer than [`HTTP_CONNECTIONS`]. Each connection can buffer 60 KiB.
 pub(crate) const MEMORY_PER_HTTP_CONNECTION: u64 = 2 << 20;
 
-/// See [`HTTP_CONNECTIONS`].
+/// How long an HTTP request is protected from eviction when its port has no free connection slot.
 pub(crate) const HTTP_SLOT_TIME: Duration = Duration::from_secs(5);
 
-/// Time in which an HTTP client has to read a response that is longer than [`HTTP_SHORT_RESPONSE_BYTES`] or
-/// has an unknown length. After that, the connection is closed. For shorter responses, only
-/// [`HTTP_SEND_TIMEOUT`] applies.
+/// Time allowed for reading an HTTP response that is larger than [`HTTP_SHORT_RESPONSE_BYTES`] or
+/// of unknown length, after which the connection is closed. Smaller responses are subject only to
+/// [`HTTP_SEND_TIMEOUT`].
 pub(crate) const HTTP_READ_TIME: Duration = Duration::from_secs(120);
 
-/// Time in which an HTTP client has to read some of its response.
+/// How long an HTTP client may go without reading any of its response.
 pub(crate) const HTTP_SEND_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Length in bytes. See [`HTTP_READ_TIME`].
+/// Largest HTTP response that is exempt from [`HTTP_READ_TIME`].
 pub(crate) const HTTP_SHORT_RESPONSE_BYTES: u64 = 64 << 10;
 
-/// Bytes of an HTTP request's head. A longer one gets status 431.
+/// Maximum size of an HTTP request head. Larger ones get status 431.
 pub(crate) const HTTP_HEADER_BYTES: usize = 16 << 10;
 
-/// Time for the TLS handshake and the head of a request, and between two requests. After that, the
-/// HTTP connection is closed.
+/// Timeout for an HTTP connection's TLS handshake, for a request head, and for idling between
+/// requests.
 pub(crate) const HTTP_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time in which the body of an HTTP request has to arrive.
+/// Timeout for receiving an HTTP request body.
 pub(crate) const HTTP_BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Bytes of a token. A longer one is refused.
+/// Maximum size of an authentication token. Larger ones are refused.
 pub(crate) const TOKEN_BYTES: usize = 16 << 10;
 
-/// Keys of a token issuer. A document with more is rejected, and the earlier keys stay in use.
+/// Maximum number of keys per token issuer. A larger key set is rejected, and the previous keys
+/// stay in use.
 pub(crate) const ISSUER_KEYS: usize = 64;
 
-/// Interval between two requests for an issuer's keys.
+/// How often a token issuer's keys are refreshed.
 pub(crate) const KEYS_REFRESH: Duration = Duration::from_secs(600);
 
-/// Minimum interval between the starts of two requests for an issuer's keys, which clients cause with
-/// unknown keys. A login waits this long at most for the next request. It has to be short, because
-/// [`HANDSHAKES`] new connections can arrive in four seconds and replace the one that waits.
+/// Minimum interval between key fetches that are triggered by tokens with an unknown key, and thus
+/// the longest that a login waits for the next fetch. It must be short, because [`HANDSHAKES`] new
+/// connections can arrive in four seconds and evict the waiting one.
 pub(crate) const KEYS_REFRESH_MIN: Duration = Duration::from_secs(2);
 
-/// Interval between two requests for an issuer's keys after a failure.
+/// Delay before retrying a failed fetch of a token issuer's keys.
 pub(crate) const KEYS_RETRY: Duration = Duration::from_secs(30);
 
-/// Time for which keys stay valid without newer ones. After that, the issuer's tokens are refused.
+/// How long an issuer's keys stay valid without a successful refresh. After that, its tokens are
+/// refused.
 pub(crate) const KEYS_LIFETIME: Duration = Duration::from_secs(24 * 3_600);
 
-/// Time in which a renewed token with an unknown key waits through failed requests for the issuer's
-/// keys. After that, the next failure closes its connection.
+/// How long a token renewal with an unknown key keeps waiting while key fetches fail. After that,
+/// the next failure closes the connection.
 pub(crate) const RENEWAL_RETRY_TIME: Duration = Duration::from_secs(30);
 
-/// Tolerance for a `nbf` in the future, because clocks differ. `exp` has no tolerance.
+/// Clock skew tolerated for a token's `nbf` claim. There is no leeway for `exp`.
 pub(crate) const NOT_BEFORE_LEEWAY: Duration = Duration::from_secs(30);
 
-/// Free failures of a user from one source address in a minute. Further attempts have to wait
-/// [`FAILURE_PAUSE_MIN`] to [`FAILURE_PAUSE_MAX`]. Attempts that would wait longer are refused
-/// without a check.
+/// Failed logins per minute that a user may make from one source address without being throttled.
+/// Further attempts are delayed by [`FAILURE_PAUSE_MIN`] to [`FAILURE_PAUSE_MAX`], and refused
+/// unchecked if they would wait longer.
 pub(crate) const FAILURES_PER_MINUTE: u32 = 5;
 
-/// Free failures of one source address in a minute, for all users together.
+/// Failed logins per minute that one source address may make across all users without being
+/// throttled.
 pub(crate) const FAILURES_PER_MINUTE_AND_SOURCE: u32 = 50;
+
+/// Initial delay between throttled login attempts. It doubles with each further failure.
 pub(crate) const FAILURE_PAUSE_MIN: Duration = Duration::from_millis(500);
+
+/// Longest delay for a throttled login attempt. One that would wait longer is refused.
 pub(crate) const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// Capacity of the cache of users and source addresses with failures.
+/// Number of users and source addresses whose failed logins are tracked.
 pub(crate) const FAILURE_SOURCES: usize = 10_000;
 
-/// Bytes in the pipe to or from an internal AMQP client.
+/// Buffer size, per direction, of the pipe to an in-process AMQP client.
 pub(crate) const INTERNAL_CLIENT_PIPE_BYTES: usize = 64 << 10;
 
-/// Largest queue that accepts the messages of all publishers in a full virtual host, in bytes. Queues for replies and
-/// control messages are usually smaller.
+/// Queues up to this size still accept messages from any publisher when their virtual host is over
+/// its storage quota. Reply and control queues are usually this small.
 pub(crate) const SHORT_QUEUE_BYTES: u64 = 64 << 10;
 
-/// Longest time between two measurements of the stored bytes of virtual hosts with a limit.
+/// Longest interval between measurements of a virtual host's storage quota usage.
 pub(crate) const QUOTA_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Shortest time between two of these measurements. Publishers can exceed the limit by the bytes that they send in it.
+/// Shortest interval between measurements of storage quota usage. Publishers can overshoot the
+/// quota by what they send in this time.
 pub(crate) const QUOTA_PAUSE: Duration = Duration::from_millis(10);
 
-/// Capacity of the cache of the API server's reviews of ServiceAccount tokens. Tokens of evicted reviews are reviewed again.
+/// Capacity of the cache of ServiceAccount token reviews. Evicted tokens are reviewed again.
 pub(crate) const REVIEWS: usize = 4_096;
 
-/// Token reviews at once. Further logins wait up to [`REVIEW_QUEUE_TIMEOUT`].
+/// Maximum number of concurrent token reviews. Further logins wait up to [`REVIEW_QUEUE_TIMEOUT`].
 pub(crate) const REVIEWS_AT_ONCE: usize = 8;
 
-/// Token reviews at once for one source address. It is half of the total, so that one source cannot
-/// use all of them.
+/// Maximum number of concurrent token reviews per source address. Half of [`REVIEWS_AT_ONCE`], so
+/// that one source can't take them all.
 pub(crate) const REVIEWS_OF_SOURCE_AT_ONCE: usize = 4;
 
-/// Token reviews at once for open connections. It is lower, so that logins do not wait for them.
+/// Maximum number of concurrent token reviews for already open connections. Kept below
+/// [`REVIEWS_AT_ONCE`], so that they don't hold up logins.
 pub(crate) const REPEATED_REVIEWS_AT_ONCE: usize = 2;
 
-/// Time that a login waits until its token can be reviewed. After that, it is refused. It equals
-/// the time that a client has to log in.
+/// How long a login may queue for a token review before it is refused. Equal to the login timeout.
 pub(crate) const REVIEW_QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time in which the API server has to respond. It is shorter than the time that a client has to
-/// log in, so that the client gets a reply.
+/// Timeout for a token review by the Kubernetes API server. Shorter than the login timeout, so that
+/// the client still gets a reply.
 pub(crate) const REVIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Interval between two reviews of an open connection's token. The first one happens at a random
-/// time in it, so that connections opened together are reviewed at different times.
+/// How often an open connection's token is reviewed again. The first review is at a random point in
+/// the interval, to spread out connections that were opened together.
 pub(crate) const REVIEW_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Interval between two checks of an API server whose last review has failed.
+/// How often the Kubernetes API server is probed after a token review has failed.
 pub(crate) const REVIEW_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Time for which a review stays valid, for accepted and for refused tokens.
+/// How long the review of an accepted token is cached.
 pub(crate) const REVIEW_LIFETIME: Duration = Duration::from_secs(60);
+
+/// How long the review of a refused token is cached.
 pub(crate) const REVIEW_LIFETIME_REFUSED: Duration = Duration::from_secs(5);
 
-/// Time in which the tokens of open connections are checked again after a change of their issuer's
-/// settings.
+/// Period over which the tokens of open connections are rechecked after their issuer's settings
+/// change.
 pub(crate) const TOKEN_RECHECK_TIME: Duration = Duration::from_secs(5);
 
-/// Interval between two checks of the TLS files for changes.
+/// How often the TLS files are checked for changes.
 pub(crate) const TLS_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Interval between two comparisons of the node's time with the wall clock.
+/// How often the node's clock is compared with the wall clock.
 pub(crate) const CLOCK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Difference between the node's time and the wall clock that the node stores for its next start.
+/// Smallest offset between the node's clock and the wall clock that is persisted for the next
+/// start.
 pub(crate) const CLOCK_PRECISION: Duration = Duration::from_secs(1);
 
-/// Difference between the node's time and the wall clock that the node reports.
+/// Offset between the node's clock and the wall clock at which the node reports clock skew.
 pub(crate) const CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
 
-/// Percent by which the leader's time runs faster or slower while it differs from the wall clock.
+/// How much faster or slower, in percent, the leader's clock runs while it converges on the wall
+/// clock.
 pub(crate) const CLOCK_SLEW_PERCENT: u32 = 1;
 
-/// Time after the boot of the machine in which the node follows a wall clock that is set forward. Machines set their clock
-/// soon after they start.
+/// How long after the machine boots the node follows forward jumps of the wall clock. Machines
+/// usually synchronize their clock soon after booting.
 pub(crate) const CLOCK_SYNC_TIME: Duration = Duration::from_mins(15);
 
-/// Interval between two checks of the configuration file for changes.
+/// How often the configuration file is checked for changes.
 pub(crate) const CONFIG_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Bytes of a TLS file. A longer one is rejected. A list of 100,000 revoked certificates has about
-/// half of them.
+/// Maximum size of a TLS file. A revocation list with 100,000 certificates is about half this size.
 pub(crate) const TLS_FILE_BYTES: u64 = 8 << 20;
 
-/// Bytes of a user name in a client certificate. A certificate with a longer one cannot log in.
+/// Maximum length of a user name in a client certificate. A certificate with a longer name can't
+/// log in.
 pub(crate) const CERTIFICATE_USER_BYTES: usize = 255;
 
-/// Drains at once, each for one pod or address. A request for another one gets status 503.
+/// Maximum number of active drains, each for one pod or address. Further requests get status 503.
 pub const DRAINS: usize = 1_024;
 
-/// Finished spans that wait for the collector. Further ones are dropped and counted.
+/// Maximum number of finished spans queued for export. Further spans are dropped and counted.
 pub(crate) const SPANS_WAITING: usize = 2_048;
 
-/// Spans in one request to the collector.
+/// Maximum number of spans per request to the trace collector.
 pub(crate) const SPANS_AT_ONCE: usize = 512;
 
-/// Time that a span waits for others to share a request.
+/// How long the trace exporter waits for more spans to fill a batch.
 pub(crate) const SPANS_DELAY: Duration = Duration::from_secs(1);
 
-/// Time that a stopping node waits for its last spans to be sent. The others are lost.
+/// How long shutdown waits for the remaining spans to be exported before discarding them.
 pub(crate) const TRACES_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);

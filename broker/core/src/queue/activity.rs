@@ -68,7 +68,7 @@ impl QueueCounters {
         self.delivered + self.delivered_no_ack + self.got + self.got_no_ack
     }
 
-    /// Returns the difference to earlier counters.
+    /// Returns the increase since `before`.
     #[must_use]
     pub fn since(&self, before: &Self) -> Self {
         Self {
@@ -126,7 +126,7 @@ impl DeadLetterCounts {
     }
 }
 
-/// Index of a reason. Messages whose delay is over are not dead letters.
+/// Maps a reason to its counter index. Due messages of a delayed exchange don't count as dead letters.
 fn cause(reason: DeadLetterReason) -> Option<usize> {
     match reason {
         DeadLetterReason::Rejected => Some(0),
@@ -144,18 +144,18 @@ pub struct QueueSample {
     pub queue: QueueId,
     /// Increase of the counters.
     pub counters: QueueCounters,
-    /// The messages at the end of the interval.
+    /// Message counts at the end of the interval.
     pub messages: Contents,
-    /// Change of the number of messages in all states.
+    /// Change in the total number of messages.
     pub total: i64,
-    /// Change of the number of ready messages.
+    /// Change in the number of ready messages.
     pub ready: i64,
-    /// Change of the number of unacknowledged messages.
+    /// Change in the number of unacknowledged messages.
     pub unacked: i64,
     /// Time in milliseconds during which messages were ready, but all consumers were at their
     /// limits.
     pub stalled_ms: u64,
-    /// Set if dead letters wait, because no queue accepts them.
+    /// Set if dead letters are stuck because no queue accepts them.
     pub has_undeliverable_dead_letters: bool,
 }
 
@@ -175,15 +175,16 @@ impl QueueSample {
     }
 }
 
-/// Counters of the first settlement after each time without unacknowledged messages.
+/// Detects consumers that acknowledge before doing the work.
 ///
-/// That message has not waited behind others in its consumer's prefetch window. A consumer that acknowledges before its
-/// work therefore settles it immediately, however long its jobs are.
+/// Only the first settlement after a period with no unacknowledged messages is counted, because that message did not
+/// wait behind others in the prefetch window. A consumer that acknowledges early settles it at once, however long its
+/// jobs take.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FirstSettlements {
-    /// Those within [`IMMEDIATE_SETTLEMENT_MILLIS`] after the delivery.
+    /// Settlements within [`IMMEDIATE_SETTLEMENT_MILLIS`] of the delivery.
     pub immediate: u32,
-    /// The others.
+    /// Settlements that took longer.
     pub later: u32,
 }
 
@@ -197,19 +198,18 @@ impl FirstSettlements {
     }
 }
 
-/// How often consumers have received the oldest redelivered message again, since the process started.
+/// Redeliveries of a queue's oldest redelivered message since the process started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Redeliveries {
     /// The number of redeliveries, at least 1.
     pub count: u32,
-    /// Time of the first one, in milliseconds since the Unix epoch.
+    /// Time of the first redelivery, in milliseconds since the Unix epoch.
     pub first_ms: u64,
-    /// Time of the last one.
+    /// Time of the latest redelivery, in milliseconds since the Unix epoch.
     pub last_ms: u64,
 }
 
-/// Activity of one queue. `None` until the first use after the start of the process, because a node
-/// may have many idle queues.
+/// Activity of one queue. Allocated on first use, because a node may have many idle queues.
 #[derive(Debug, Default)]
 pub(super) struct Activity(Option<Box<ActivityRecord>>);
 
@@ -219,23 +219,22 @@ struct ActivityRecord {
     /// Time of the last activity in milliseconds since the Unix epoch. 0 if there was none since
     /// the start of the process.
     last_active_ms: u64,
-    /// Time without consumer capacity until `stalled_since`, in milliseconds.
+    /// Total length of all finished stalls (periods without consumer capacity), in milliseconds.
     stalled_ms: u64,
-    /// Start of the current period without consumer capacity, or 0.
+    /// Start of the current stall, or 0.
     stalled_since: u64,
-    /// Sum over all messages of the time for which clients held them until `held_since_ms`, in
-    /// milliseconds.
+    /// Time that clients have held messages, summed over all messages up to `held_since_ms`, in milliseconds.
     held_message_ms: u64,
     /// Time of the last update of `held_message_ms`, or 0.
     held_since_ms: u64,
-    /// Time since which clients hold messages and have settled none, or 0.
+    /// Since when clients have held messages without settling any, or 0.
     unsettled_since_ms: u64,
     /// Acknowledged and rejected messages at the last update of `unsettled_since_ms`.
     settled: u64,
-    /// The position of the oldest redelivered message, which may have left the queue since. Classic queues count no
-    /// deliveries for each message.
+    /// Position and redeliveries of the oldest redelivered message, which may since have left the queue. Tracked here
+    /// because classic queues keep no per-message delivery count.
     oldest_redelivered: Option<(u64, Redeliveries)>,
-    /// The reason and the time of the last loss of a message for lack of a dead-letter exchange.
+    /// Why and when a message was last dropped for lack of a dead-letter exchange.
     last_drop: Option<(DeadLetterReason, u64)>,
     /// Time at which a length limit last dropped or rejected a message, or 0.
     overflowed_at_ms: u64,
@@ -244,7 +243,7 @@ struct ActivityRecord {
     first_settlements: FirstSettlements,
     /// Number of times that a client has exceeded the consumer timeout.
     consumer_timeouts: u32,
-    /// Set while clients have settled no message since they last held none.
+    /// Set from the first delivery after a period with no unacknowledged messages until the next settlement.
     awaits_first_settlement: bool,
     /// Set if the shard has a baseline for the next sample.
     has_baseline: bool,
@@ -288,15 +287,14 @@ impl Activity {
             .filter(|at| *at > 0)
     }
 
-    /// Returns the sum of the times for which clients have held messages. `unacked` is the current
-    /// number of such messages.
+    /// Returns the total time that clients have held messages. `unacked` is the number they hold now.
     pub(super) fn held_message_ms(&self, unacked: u64, now_ms: u64) -> u64 {
         self.0
             .as_ref()
             .map_or(0, |record| record.held_until(unacked, now_ms))
     }
 
-    /// Time since which clients hold messages and have settled none.
+    /// Since when clients have held messages without settling any.
     pub(super) fn unsettled_since_ms(&self) -> Option<u64> {
         self.0
             .as_ref()
@@ -363,7 +361,7 @@ impl Activity {
 }
 
 impl ActivityRecord {
-    /// Records activity and starts or ends a period without consumer capacity.
+    /// Records activity, and starts or ends a stall.
     fn stalled(&mut self, stalled: bool, now_ms: u64) {
         self.last_active_ms = now_ms;
         if stalled == (self.stalled_since != 0) {
@@ -377,8 +375,7 @@ impl ActivityRecord {
         }
     }
 
-    /// Restarts the period without settlements after a settlement, and ends it when clients hold no
-    /// messages.
+    /// Restarts the unsettled timer after a settlement, and stops it when clients hold no messages.
     fn await_settlement(&mut self, unacked: u64, now_ms: u64) {
         let settled = self.counters.acknowledged + self.counters.rejected;
         if self.awaits_first_settlement && settled != self.settled {
@@ -453,7 +450,7 @@ impl Queue {
         oldest.filter(|(position, _)| self.store.contains(*position))
     }
 
-    /// Counts the redelivery of the message at `position`, unless an older one is being counted.
+    /// Counts a redelivery of the message at `position`, unless an older message is already being tracked.
     #[cold]
     pub(super) fn count_redelivery(&mut self, position: u64, now_ms: u64) {
         let (count, first_ms) = match self.oldest_redelivered() {
@@ -474,7 +471,7 @@ impl Queue {
     /// Records activity after an input was handled.
     pub(super) fn record_activity(&mut self, now_ms: u64) {
         let stalled = self.is_stalled();
-        // A client cannot settle a message that it has not got, and may not have to.
+        // Leave out assigned messages: the client hasn't received them, and they may not need an ack.
         let unacked = self.messages().unacked - self.consumers.assigned();
         let record = self.activity.record();
         record.stalled(stalled, now_ms);
@@ -483,7 +480,7 @@ impl Queue {
         record.completion_rate.update(completed, now_ms);
     }
 
-    /// Prepares for an input. Stores a baseline if this is the first one since the last sample.
+    /// Call before handling an input. Stores a baseline if this is the first input since the last sample.
     #[inline]
     pub(super) fn prepare_activity(
         &mut self,

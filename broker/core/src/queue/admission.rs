@@ -1,4 +1,4 @@
-//! Admission of messages to a queue: length limits, deduplication and priorities.
+//! Decides whether and how a published message is enqueued: length limits, deduplication and priorities.
 
 use super::deduplication::{DeduplicationCache, KeyLookup, KeyState};
 use super::dispatch::QueueContext;
@@ -27,7 +27,7 @@ impl Arrival<'_> {
 }
 
 impl Queue {
-    /// Returns true if messages without attributes need no checks.
+    /// Returns true if messages without attributes can skip the admission checks.
     pub(super) fn is_plain(&self) -> bool {
         self.features.is_none() && self.stream.is_none()
     }
@@ -40,10 +40,9 @@ impl Queue {
             .push(level, body, publish.body_len, Extra::default());
     }
 
-    /// Admits a message. Returns false if the queue rejects it.
+    /// Admits a message, or returns false if the queue rejects it.
     ///
-    /// If a replay of the log would not reject the message again, the rejection is committed before
-    /// the publisher is notified.
+    /// A rejection that a replay would not reproduce is committed before the publisher is notified.
     pub(super) fn admit(&mut self, arrival: Arrival<'_>, context: &mut QueueContext<'_>) -> bool {
         let attributes = arrival.publish.attributes();
         if let Some(stream) = &mut self.stream {
@@ -54,7 +53,7 @@ impl Queue {
         let known = self.check_key(&attributes, &arrival);
         let refused = match known.state {
             KeyState::New => self.is_full(&arrival, context),
-            // A replay drops the message too, so the log needs no settlement.
+            // A replay will drop the message too, so there is no need to log a settlement.
             state if known.by_log && logged => {
                 self.store.skip_sequence();
                 return state == KeyState::Duplicate;
@@ -71,8 +70,8 @@ impl Queue {
         !refused
     }
 
-    /// Admits a logged message during a replay. Later commands of the log remove messages that were
-    /// rejected. Returns false if the message is a duplicate.
+    /// Admits a logged message during a replay, or returns false if it is a duplicate. Rejected messages are admitted
+    /// too, and removed by later commands.
     pub(super) fn replay(&mut self, arrival: Arrival<'_>) -> bool {
         if arrival.publish.is_plain() && self.is_plain() {
             self.push_plain(&arrival.publish, arrival.body);
@@ -109,9 +108,9 @@ impl Queue {
             .push(level, arrival.body, arrival.publish.body_len, extra)
     }
 
-    /// Returns the priority in the store for the priority of a message.
+    /// Maps a message's `priority` property to its level in the store.
     pub(super) fn level(&self, priority: Option<u8>) -> u8 {
-        // Messages with the same key keep their order, whatever their priorities.
+        // Ignore priorities, because messages with the same ordering key must stay in order.
         let priority = if self.settings.ordering_key.is_some() {
             None
         } else {
@@ -124,8 +123,7 @@ impl Queue {
         }
     }
 
-    /// Returns the attributes that the store keeps. A message with an expiration needs
-    /// [`FeatureState`].
+    /// Computes the message's expiry or due time, allocating the [`FeatureState`] needed to track it.
     fn extra(&mut self, attributes: &Attributes<'_>, arrival: &Arrival<'_>) -> Extra {
         let wait = match self.settings.kind {
             QueueKind::Delayed => Some(attributes.delay.unwrap_or(0)),
@@ -150,7 +148,7 @@ impl Queue {
         if self.settings.overflow == Overflow::DropHead || !self.would_exceed_limit(message) {
             return false;
         }
-        // Deliveries to free consumers may make room.
+        // Free consumers may be able to make room, so deliver before rejecting.
         self.dispatch(context);
         self.assign_while(context.now_ms, context, |queue| {
             queue.would_exceed_limit(message)
@@ -234,7 +232,7 @@ impl Queue {
     pub(super) fn finish_refusal(&mut self, refused_keys: RefusedKey) {
         self.forget_key(refused_keys.key);
         if let Some((_, position)) = refused_keys.message {
-            // The rejection is in the log already, so drop the settlement.
+            // The rejection is already in the log, so discard the settlement.
             let removed = self.store.transition(
                 position,
                 State::Refused,
@@ -258,7 +256,7 @@ impl Queue {
         self.features.as_mut()?.deduplication_cache.as_deref_mut()
     }
 
-    /// Looks up the deduplication key of a message and adds it.
+    /// Looks up a message's deduplication key, and remembers it for later messages.
     fn check_key(&mut self, attributes: &Attributes<'_>, arrival: &Arrival<'_>) -> KeyLookup {
         let (Some(key), Some(rule), Some(features)) = (
             attributes.deduplication,

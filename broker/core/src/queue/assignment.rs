@@ -1,9 +1,9 @@
-//! Messages that belong to a consumer, and wait to be sent.
+//! Reserves messages for consumers that can't be sent them yet.
 //!
-//! A message for a consumer with free prefetch can wait for delivery credit, memory, the disk or the claim window. It stays
-//! ready meanwhile, so that other consumers can take it. RabbitMQ has delivered such a message, so a TTL or a length limit must
-//! not drop it. Before the queue drops or rejects a message, it therefore *assigns* its first messages to such consumers.
-//! It reads their bodies only when it can send them.
+//! Even when a consumer has free prefetch, a message may have to wait for delivery credit, memory, the disk or the
+//! resume window. It normally stays ready meanwhile, so that other consumers can take it. But RabbitMQ would already
+//! have delivered it, so a TTL or length limit must not drop it. Before dropping or rejecting anything, the queue
+//! therefore *assigns* the messages at its head to such consumers. Their bodies aren't read until they can be sent.
 //!
 //! ```text
 //! ready ──▶ assigned ──▶ sent ──▶ settled
@@ -11,9 +11,9 @@
 //!   └───────────┘ the consumer ends, or its channel is at its prefetch limit
 //! ```
 //!
-//! An assigned message counts as unacknowledged, like any delivery on its way to a client. It does not expire, and length
-//! limits ignore it. Its acknowledgement timeout starts when it is sent. If it returns before that, it is not redelivered and
-//! keeps its delivery count.
+//! An assigned message counts as unacknowledged, like any delivery on its way to a client. It doesn't expire, and
+//! length limits ignore it. Its acknowledgement timeout starts when it is sent. If it returns to the queue before then,
+//! its redelivered flag and delivery count are unchanged.
 
 use alloc::collections::VecDeque;
 
@@ -51,7 +51,7 @@ impl AssignedMessages {
 }
 
 impl Queue {
-    /// Makes the messages ready that consumers have given back.
+    /// Returns messages to the queue that were assigned but never sent.
     pub(super) fn requeue_unassigned(&mut self, context: &mut QueueContext<'_>) {
         for position in self.consumers.take_unassigned() {
             let to = self.returned(position, false);
@@ -60,8 +60,8 @@ impl Queue {
         }
     }
 
-    /// Assigns messages if one has expired since [`Self::assign_before_drops`]. The shard runs its deadlines before other
-    /// inputs, so the consumers still have the prefetch that was free before the expiry.
+    /// Runs the assignment scheduled by [`Self::assign_before_drops`], if it is due. The shard handles deadlines before
+    /// other inputs, so consumers still have the free prefetch that they had just before the expiry.
     pub(super) fn assign_if_due(&mut self, context: &mut QueueContext<'_>) {
         if let Some(features) = &mut self.features
             && let Some(at_ms) = features.assign_at.take()
@@ -75,12 +75,12 @@ impl Queue {
         }
     }
 
-    /// Assigns messages if the queue is about to drop one, and sets the time for [`Self::assign_if_due`].
+    /// Assigns messages if the queue is about to drop one, and schedules [`Self::assign_if_due`] for the next expiry.
     pub(super) fn assign_before_drops(&mut self, context: &mut QueueContext<'_>) {
         if self.assignment_room(context) == 0 {
             return;
         }
-        // Requeued messages may have expired long ago, and would use up the search below.
+        // Requeued messages may have expired long ago. Remove them, or they would exhaust the bounded scan below.
         self.expire_heads(false, context);
         let now_ms = context.now_ms;
         let mut expiry = None;
@@ -98,7 +98,8 @@ impl Queue {
         expiry.is_some_and(|at_ms| at_ms <= until_ms)
     }
 
-    /// Assigns messages that had not expired at `at_ms`, while consumers have room and the queue `would_lose` a message.
+    /// Assigns messages that were unexpired at `at_ms`, for as long as consumers have capacity and `would_lose` returns
+    /// true.
     pub(super) fn assign_while(
         &mut self,
         at_ms: u64,
@@ -111,7 +112,7 @@ impl Queue {
             if room == 0 || !would_lose(self) {
                 return;
             }
-            // The condition can search the queue, so each step doubles the number of new assignments.
+            // `would_lose` may scan the queue, so double the number of assignments between calls.
             let step = (self.consumers.assigned() - assigned_before).clamp(1, room);
             let mut assigner = Assigner {
                 kind: self.settings.kind,
@@ -132,9 +133,9 @@ impl Queue {
         }
     }
 
-    /// Returns the number of messages that the queue may still assign. It is 0 if no consumer can get one now.
+    /// Returns how many more messages the queue may assign, or 0 if no consumer can take one.
     fn assignment_room(&mut self, context: &QueueContext<'_>) -> u64 {
-        // The queue has to read a message to know whether its ordering key is free.
+        // Ordered queues never assign: they would have to read a message to know whether its key is free.
         if self.store.ready() == 0 || self.is_stopped() || self.settings.ordering_key.is_some() {
             return 0;
         }
@@ -150,7 +151,7 @@ impl Queue {
     }
 }
 
-/// Assigns messages to the consumers with free prefetch in turn.
+/// Assigns messages round-robin to consumers with free prefetch.
 struct Assigner<'a> {
     consumers: &'a mut Consumers,
     read_ahead: &'a mut ReadAhead,
@@ -180,7 +181,7 @@ impl Recipient for Assigner<'_> {
 }
 
 impl RoundRobinRecipient<'_, '_> {
-    /// Sends assigned messages to the consumers with delivery credit in turn, until one message has to wait.
+    /// Sends assigned messages round-robin to consumers with delivery credit, until one message has to wait.
     pub(super) fn send_assigned(
         &mut self,
         store: &mut PriorityStore,
@@ -199,7 +200,8 @@ impl RoundRobinRecipient<'_, '_> {
                 assigned.read_ahead(store, self.source);
             }
             if !is_sent {
-                // Unlike a load, memory or a repair can take any time. The next attempt therefore begins with another consumer.
+                // A disk load finishes soon, but a wait for memory or a repair may not. In that case, start with
+                // another consumer next time.
                 if self.source.reads.awaited.is_none() {
                     self.consumers.pass_assigned_turn(number);
                 }

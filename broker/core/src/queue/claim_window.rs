@@ -1,40 +1,41 @@
-//! The sequence numbers that a queue may deliver to claimants.
+//! The resume window bounds which sequence numbers a queue may deliver to claimants.
 //!
-//! A new leader must know which messages claimants can hold, but a log command for each delivery would make each one wait for
-//! a commit. The queue therefore logs a bound ahead of its deliveries:
+//! A new leader must know which messages claimants might hold, but logging each delivery would make it wait for a
+//! commit. Instead, the queue logs an upper bound that runs ahead of its deliveries:
 //!
 //! ```text
 //! sequence   ──── delivered ────┤──── ahead ────┤
 //!                             wanted          logged
 //! ```
 //!
-//! A claimant gets only messages below a committed bound. The distance grows with the rate of deliveries, so they rarely wait.
+//! Claimants get only messages below a committed bound. The lead grows with the delivery rate, so they rarely wait.
 
-/// The smallest distance, which slow consumers have. After a restart, this many messages can wait although nobody holds them.
+/// Minimum lead, used for slow consumers. After a restart, this many messages may be held back even though no client
+/// has them.
 const AHEAD_MIN: u64 = 16;
 
 const AHEAD_MAX: u64 = 1 << 16;
 
-/// If a bound has lasted for fewer milliseconds, the next distance is larger.
+/// The lead grows if a bound is used up faster than this.
 const FAST_MILLIS: u64 = 100;
 
-/// If a bound has lasted for more milliseconds, the next distance is the smallest.
+/// The lead is reset to the minimum if a bound lasts longer than this.
 const SLOW_MILLIS: u64 = 1_000;
 
-/// The bounds of one queue in one epoch.
+/// The resume window of one queue in one epoch.
 #[derive(Debug, Default)]
 pub(super) struct ClaimWindow {
-    /// The sequence number behind the highest one that a claimant has got or waits for.
+    /// One past the highest sequence number that a claimant has received or is waiting for.
     wanted: u64,
     logged: u64,
     committed: u64,
     ahead: u64,
-    /// The time of the last [`Self::extend`] with a result, in milliseconds since the Unix epoch.
+    /// When the bound was last raised, in milliseconds since the Unix epoch.
     extended_at: u64,
 }
 
 impl ClaimWindow {
-    /// Returns the window of a replay whose last bound is `logged`.
+    /// Restores a window from the last bound found in the log.
     pub(super) fn replayed(logged: u64) -> Self {
         Self {
             logged,
@@ -59,7 +60,7 @@ impl ClaimWindow {
         sequence < self.committed
     }
 
-    /// Returns the next bound to log, if the deliveries have used half of the distance.
+    /// Returns a new bound to log once deliveries have used up half of the lead.
     pub(super) fn extend(&mut self, now_ms: u64) -> Option<u64> {
         if self.wanted + self.ahead / 2 <= self.logged {
             return None;
@@ -85,7 +86,7 @@ impl ClaimWindow {
 mod tests {
     use super::*;
 
-    /// Delivers `count` messages, one in each `interval_micros`. Returns the number of bounds and the last distance.
+    /// Delivers `count` messages, one every `interval_micros`. Returns the number of bounds logged and the final lead.
     fn deliver(window: &mut ClaimWindow, count: u64, interval_micros: u64) -> (usize, u64) {
         let first = window.wanted;
         let began_ms = window.extended_at;

@@ -1,12 +1,14 @@
-//! The claimants of a queue: consumers and channels that can [claim](super::claims) their messages after a reconnect.
+//! Tracks a queue's *claimants*: consumers and channels that can [resume](super::claims) their unacknowledged
+//! deliveries after a reconnect.
 //!
 //! ```text
 //!                            ┌─ its connection fails ─▶ Disconnected ─┐
-//! Registered ─▶ Connected ───┤                                        ├─▶ claimed by a successor, or timed out
+//! Registered ─▶ Connected ───┤                                        ├─▶ resumed by a successor, or timed out
 //!                            └─ the epoch ends ───────▶ Lost ─────────┘
 //! ```
 //!
-//! The log contains the beginning, the predecessor and the end of each claimant, and the bounds of the [`ClaimWindow`].
+//! A client that resumes becomes a new claimant, the *successor* of its old one. The log records each claimant's start,
+//! predecessor and end, along with the bounds of the [`ClaimWindow`].
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -21,11 +23,11 @@ pub(super) struct Claimants {
     all: BTreeMap<ClaimToken, Claimant>,
     /// The disconnected claimants, by the time at which their messages return to the queue.
     disconnected: BTreeSet<(u64, ClaimToken)>,
-    /// The claimants with a predecessor, behind the token of that one.
+    /// `(predecessor, successor)` pairs, for finding a claimant by its predecessor's token.
     successors: BTreeSet<(ClaimToken, ClaimToken)>,
     /// Number of lost claimants.
     lost: usize,
-    /// The time at which the queue stops waiting for them. `None` until the shard has a clock.
+    /// When the queue stops waiting for lost claimants. `None` until the shard's first tick.
     lost_until: Option<u64>,
     /// Claimants whose end is not logged yet.
     ended: Vec<ClaimToken>,
@@ -41,13 +43,14 @@ struct Claimant {
 /// The state of a claimant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Presence {
-    /// The log has the claimant, and its request waits for the commit. During a replay: it belongs to the current epoch.
+    /// The claimant has been logged, and its request is waiting for the commit. During a replay, this marks claimants
+    /// of the current epoch.
     Registered,
-    /// It holds messages under this key.
+    /// Connected, and holding messages under this key.
     Connected(ConsumerKey),
-    /// Its connection has failed. The queue keeps its messages under `key` until the time `until`.
+    /// The connection has failed. The queue keeps the messages under `key` until the deadline `until`.
     Disconnected { key: ConsumerKey, until: u64 },
-    /// It belongs to an earlier epoch, in which it can have got the sequence numbers `below` this one.
+    /// Left over from an earlier epoch, in which it may have received any sequence number less than `below`.
     Lost { below: u64 },
 }
 
@@ -104,7 +107,7 @@ impl Claimants {
         self.all.get(&token).map(|claimant| claimant.presence)
     }
 
-    /// Adds a claimant that the log has.
+    /// Adds a claimant that has been logged.
     pub(super) fn register(&mut self, token: ClaimToken, predecessor: Option<Predecessor>) {
         self.insert(token, Presence::Registered, predecessor);
     }
@@ -119,7 +122,7 @@ impl Claimants {
         self.insert(token, Presence::Connected(key), predecessor);
     }
 
-    /// Records that the connection of a claimant has failed. Its messages have the holder `key` until the time `until`.
+    /// Records that a claimant's connection has failed. Its messages stay under `key` until the deadline `until`.
     pub(super) fn disconnect(&mut self, token: ClaimToken, key: ConsumerKey, until: u64) {
         let predecessor = self.all.get(&token).and_then(|it| it.predecessor);
         self.insert(token, Presence::Disconnected { key, until }, predecessor);
@@ -141,7 +144,7 @@ impl Claimants {
         self.all.insert(token, claimant);
     }
 
-    /// Removes a claimant whose end the log has. Returns false if there is none.
+    /// Removes a claimant without logging its end. Returns false if the token is unknown.
     pub(super) fn remove(&mut self, token: ClaimToken) -> bool {
         let Some(claimant) = self.all.remove(&token) else {
             return false;
@@ -157,14 +160,14 @@ impl Claimants {
         true
     }
 
-    /// Removes a claimant, and keeps its end for the log.
+    /// Removes a claimant and queues its end for logging.
     pub(super) fn end(&mut self, token: ClaimToken) {
         if self.remove(token) {
             self.ended.push(token);
         }
     }
 
-    /// Ends the lost claimants that have the same predecessor as `token`. They are other attempts of the same client.
+    /// Ends lost claimants that share a predecessor with `token`. They are other resume attempts by the same client.
     pub(super) fn end_other_attempts(&mut self, token: ClaimToken) {
         let Some(predecessor) = self.all.get(&token).and_then(|it| it.predecessor) else {
             return;
@@ -189,8 +192,8 @@ impl Claimants {
         core::mem::take(&mut self.ended)
     }
 
-    /// Returns the claimant whose messages a claim with `token` asks for. That is a successor of `token` if the client has
-    /// claimed before and has not received the answer.
+    /// Finds the claimant that a resume request with `token` refers to. If the client has already resumed but missed
+    /// the reply, this is a successor of `token`.
     pub(super) fn find(&self, token: ClaimToken) -> Option<(ClaimToken, Predecessor)> {
         if let Some(claimant) = self.all.get(&token) {
             let below = match claimant.presence {
@@ -205,15 +208,17 @@ impl Claimants {
         Some((successor, claimant.predecessor?))
     }
 
-    /// Marks the claimants of the current epoch as lost. `next_sequence`: that of the queue at the end of this epoch.
+    /// Marks the current epoch's claimants as lost. `next_sequence` is the queue's next sequence number at the end of
+    /// the epoch.
     pub(super) fn end_epoch(&mut self, next_sequence: u64) {
         let below = core::mem::take(&mut self.window)
             .logged()
             .min(next_sequence);
-        // A successor replaces its predecessor, whose end may be missing in the log. Both tokens lead to the successor.
+        // A successor replaces its predecessor, whose end may not have reached the log. Both tokens then resolve to the
+        // successor.
         let continued: Vec<ClaimToken> = self.successors.iter().map(|(token, _)| *token).collect();
         for token in continued {
-            // Without this claimant, no token would lead to them.
+            // The other attempts are only reachable through this claimant, so end them too.
             self.end_other_attempts(token);
             self.remove(token);
         }

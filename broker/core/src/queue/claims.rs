@@ -1,15 +1,17 @@
-//! Claims, with which a client keeps its unacknowledged messages over a reconnect.
+//! Lets a client *resume*: keep its unacknowledged messages across a reconnect. (Identifiers call this a claim.)
 //!
-//! The sidecar keeps its application's connection during an outage, so the application continues its jobs. Each of its
-//! consumers is a [claimant](super::claimants) with a secret token, and each delivery has the message's sequence number. After
-//! the reconnect, the sidecar names the token and these numbers. The new consumer then holds the messages, without a delivery.
+//! The sidecar keeps the application's connection open during an outage, so the application carries on with its jobs.
+//! Each of the sidecar's consumers is a [claimant](super::claimants) with a secret token, and each delivery carries the
+//! message's sequence number. After reconnecting, the sidecar presents the token and those numbers, and the new
+//! consumer takes over the messages without a redelivery.
 //!
-//! | the client has lost | until the claim or its [timeout](super::Shard::set_claim_timeout) |
-//! | --- | --- |
-//! | its connection | its messages stay unacknowledged |
-//! | the leader | the queue does not know the holders, and holds back all messages in the [window](super::claim_window) |
+//! What happens until the client resumes or [times out](super::Shard::set_claim_timeout) depends on what failed:
 //!
-//! Later messages do not wait, unless the queue promises an order that they would break.
+//! - If the connection failed, the client's messages stay unacknowledged.
+//! - If the leader changed, the queue doesn't know who holds what, so it holds back all messages in the [resume
+//!   window](super::claim_window).
+//!
+//! Later messages are delivered as usual, unless that would break an ordering guarantee.
 
 use alloc::vec::Vec;
 
@@ -23,17 +25,17 @@ use super::{Queue, Settlement};
 use crate::command::Predecessor;
 use crate::identity::{ClaimToken, ConnectionId, ConsumerKey};
 
-/// The holder that a claimant is about to become.
+/// The consumer or channel that a claimant is connecting as.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct NewHolder {
     pub(super) key: ConsumerKey,
     pub(super) token: ClaimToken,
-    /// The acknowledgement timeout of its consumer in milliseconds, which overrides the queue's.
+    /// The consumer's acknowledgement timeout in milliseconds, which overrides the queue's.
     pub(super) timeout: Option<u64>,
 }
 
 impl Queue {
-    /// Returns whether the log has the claimant.
+    /// Returns whether a claimant with this token is registered.
     pub(super) fn has_claimant(&self, token: ClaimToken) -> bool {
         self.presence(token).is_some()
     }
@@ -42,8 +44,8 @@ impl Queue {
         self.claimants.as_ref()?.presence(token)
     }
 
-    /// Adds a claimant that is being logged, and extends the window to the messages that it will get first.
-    /// Returns its predecessor.
+    /// Registers a claimant and extends the resume window to cover the first messages it will receive. Returns its
+    /// predecessor, for the caller to log.
     pub(super) fn register_claimant(&mut self, request: &ClaimantRequest) -> Option<Predecessor> {
         let claim = request.claim.as_ref();
         let predecessor = claim.and_then(|claim| self.predecessor(claim.token, request.holder));
@@ -58,7 +60,7 @@ impl Queue {
         predecessor
     }
 
-    /// Makes a registered claimant a holder.
+    /// Connects a registered claimant, so that it can hold messages.
     pub(super) fn connect_claimant(&mut self, holder: NewHolder, predecessor: Option<Predecessor>) {
         if let Some(claimants) = &mut self.claimants
             && claimants.presence(holder.token) == Some(Presence::Registered)
@@ -68,8 +70,8 @@ impl Queue {
         }
     }
 
-    /// Makes a registered claimant the holder of the messages that `claim` names. Returns their positions, with `None` for those
-    /// that the claim does not get. The other messages of the earlier claimant return to the queue.
+    /// Connects a registered claimant and transfers the messages listed in `claim` to it. Returns their positions, with
+    /// `None` for any that can't be resumed. The predecessor's other messages are requeued.
     pub(super) fn claim(
         &mut self,
         holder: NewHolder,
@@ -101,11 +103,11 @@ impl Queue {
         positions
     }
 
-    /// Returns the predecessor of the claimant that `holder` becomes by a claim with `token`.
+    /// Returns the predecessor to record when `holder` resumes with `token`.
     fn predecessor(&self, token: ClaimToken, holder: ConsumerKey) -> Option<Predecessor> {
         let known = self.claimants.as_ref().and_then(|it| it.find(token));
-        // The claimant of the token has ended, for example because it held no messages. If the client misses the answer,
-        // this token is still its only way to the new claimant.
+        // The token's claimant has ended, for example because it held no messages. Record the token anyway: if the
+        // client misses the reply, it has no other way to reach the new claimant.
         if known.is_none() && token != ClaimToken::NONE {
             return Some(Predecessor { token, below: 0 });
         }
@@ -120,14 +122,15 @@ impl Queue {
         holder: ConsumerKey,
     ) -> Option<(ClaimToken, Predecessor)> {
         let found = self.claimants.as_ref()?.find(token);
-        // The claim of an abandoned connection can arrive after that of the next one, which has a higher ID.
+        // A request from an abandoned connection can arrive after one from its replacement, which has a higher ID.
+        // Don't let it take the messages back.
         found.filter(|(earlier, _)| match self.presence(*earlier) {
             Some(Presence::Connected(key)) => key.connection <= holder.connection,
             _ => true,
         })
     }
 
-    /// Gives `holder` a message that the queue holds back.
+    /// Transfers a held-back message to `holder`. Returns whether it succeeded.
     fn claim_held_back(
         &mut self,
         position: u64,
@@ -146,7 +149,7 @@ impl Queue {
         true
     }
 
-    /// Gives `holder` a message that `earlier` holds.
+    /// Transfers a message from `earlier` to `holder`. Returns whether it succeeded.
     fn claim_held(
         &mut self,
         position: u64,
@@ -173,7 +176,7 @@ impl Queue {
         self.consumers.record_get(holder.key, timeout, now_ms)
     }
 
-    /// Disconnects the claimant that a claim with `token` continues, if the node has not noticed the end of its connection yet.
+    /// Disconnects the claimant being resumed, in case the node hasn't noticed yet that its connection is gone.
     pub(super) fn disconnect_predecessor(
         &mut self,
         token: ClaimToken,
@@ -189,7 +192,7 @@ impl Queue {
         }
     }
 
-    /// Keeps the messages of up to `count` claimants of a failed connection for their claims.
+    /// Keeps the messages of up to `count` claimants on a failed connection, so that they can resume.
     pub(super) fn disconnect_claimants(
         &mut self,
         connection: ConnectionId,
@@ -215,7 +218,7 @@ impl Queue {
         }
     }
 
-    /// Ends a claimant without a connection, and returns its messages to the queue.
+    /// Ends a claimant that has no connection and requeues its messages.
     pub(super) fn end_claimant(&mut self, token: ClaimToken, context: &mut QueueContext<'_>) {
         if let Some(Presence::Disconnected { key, .. }) = self.presence(token) {
             let held = self.consumers.remove(key);
@@ -236,7 +239,7 @@ impl Queue {
         }
     }
 
-    /// Ends a claimant whose request was refused or has got no message.
+    /// Ends a claimant whose request was refused or yielded no message.
     pub(super) fn end_claimant_if_idle(
         &mut self,
         holder: NewHolder,
@@ -258,7 +261,7 @@ impl Queue {
         }
     }
 
-    /// Ends the claimants of earlier epochs at once.
+    /// Ends all claimants from earlier epochs without waiting for their timeout.
     pub(super) fn end_lost_claimants(&mut self, context: &mut QueueContext<'_>) {
         let claimants = self.claimants.iter();
         let lost: Vec<(ClaimToken, u64)> = claimants.flat_map(|it| it.lost()).collect();
@@ -267,7 +270,7 @@ impl Queue {
         }
     }
 
-    /// Holds back the messages that the claimants of a replay can hold.
+    /// After a replay, holds back the messages that lost claimants might hold.
     pub(super) fn hold_back_for_claims(&mut self) {
         let Some(claimants) = &mut self.claimants else {
             return;
@@ -285,14 +288,14 @@ impl Queue {
         lost.map(|(_, below)| below).max().unwrap_or(0)
     }
 
-    /// Number of claimants for whose return the queue waits.
+    /// Number of claimants that the queue is waiting for.
     pub(super) fn absent_claimants(&self) -> u64 {
         self.claimants
             .as_ref()
             .map_or(0, |it| it.absent_count() as u64)
     }
 
-    /// Returns whether all deliveries wait for claims, because they would break the order of the queue.
+    /// Returns whether deliveries must pause until clients have resumed, to preserve the queue's ordering guarantee.
     pub(super) fn awaits_claims(&self) -> bool {
         let Some(claimants) = &self.claimants else {
             return false;
@@ -300,14 +303,15 @@ impl Queue {
         if self.settings.single_active_consumer {
             return self.store.is_holding_back() || claimants.disconnected_count() > 0;
         }
-        // The keys of the messages that are held back are unknown. Those of a disconnected claimant stay busy.
+        // The ordering keys of held-back messages are unknown. A disconnected claimant is no problem, because its keys
+        // stay busy.
         self.settings.ordering_key.is_some() && self.store.is_holding_back()
     }
 
-    /// Returns the claimants, after those without messages and without a consumer have ended.
+    /// Ends the claimants that no longer have messages or a consumer, then returns the claimant table.
     pub(super) fn updated_claimants(&mut self) -> Option<&mut Claimants> {
         let claimants = self.claimants.as_deref_mut()?;
-        // The check keeps an idle queue from allocating its consumers.
+        // Check first, because mutable access would allocate the consumers of an idle queue.
         if !self.consumers.is_empty() {
             for token in self.consumers.take_former_claimants() {
                 claimants.end(token);

@@ -1,12 +1,12 @@
-//! Selects the messages that compaction writes again at the end of the log.
+//! Chooses which messages compaction rewrites at the end of the message log.
 //!
 //! Compaction has two purposes:
 //!
 //! - It *empties* segments with few live messages, so that a checkpoint can delete them.
-//! - It *gathers* small messages of a waiting queue that lie scattered among other traffic. Each of them would otherwise
-//!   cost a read from the disk, and network volumes allow only a few thousand reads a second.
+//! - It *gathers* the small messages of a backlog that are scattered among other traffic. Each would otherwise cost a
+//!   disk read, and network volumes allow only a few thousand reads per second.
 //!
-//! Copies lie in the order of their queue. A message that several queues share is copied once, for the queues of all shards.
+//! Copies are written in queue order. A message shared by several queues is copied once, even across shards.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -19,18 +19,18 @@ use crate::command::{REFERENCE_LEN, Reference};
 use crate::identity::QueueId;
 use crate::location::Location;
 
-/// A queue waits if it needs more than this number of milliseconds for its messages, at its recent rate.
+/// A queue counts as *waiting* if, at its recent rate, it would take longer than this to drain.
 const WAITING_MILLIS: u64 = 30_000;
 
-/// Returns the bytes of live messages by segment. A message counts once, for any number of queues and shards.
+/// Returns the live bytes in each segment. A message counts once, however many queues and shards share it.
 ///
-/// Each further queue adds the bytes of its reference in a compaction record. A segment with the copies of small messages for
-/// many queues would otherwise seem nearly empty, and be compacted again and again.
+/// Each additional queue adds the size of its reference in a compaction record. Otherwise a segment of small, widely
+/// shared messages would look nearly empty and be compacted over and over.
 pub fn live_bytes<'a>(snapshots: impl IntoIterator<Item = &'a Snapshot>) -> BTreeMap<u32, u64> {
     count_live(snapshots, REFERENCE_LEN as u64)
 }
 
-/// Returns the bytes of live messages by segment, with `reference_len` for each further queue of a message.
+/// Returns the live bytes in each segment, adding `reference_len` for each additional queue that shares a message.
 pub(super) fn count_live<'a>(
     snapshots: impl IntoIterator<Item = &'a Snapshot>,
     reference_len: u64,
@@ -51,13 +51,13 @@ pub(super) fn count_live<'a>(
     live
 }
 
-/// A set of locations that do not overlap. Neighbours need a few bits each.
+/// A set of non-overlapping locations that needs only a few bits each when they are close together.
 ///
-/// The offsets of two messages with at least 2ⁿ bytes differ by at least 2ⁿ. So there is a bitmap for each n, with a bit for
-/// each 2ⁿ bytes of a segment.
+/// Two messages of at least 2ⁿ bytes start at least 2ⁿ bytes apart, so the set keeps one bitmap per n, with one bit per
+/// 2ⁿ bytes of a segment.
 #[derive(Debug, Default)]
 struct LocationSet {
-    /// The words of the bitmaps that are not 0, by segment, n and index.
+    /// Non-zero bitmap words, by segment, n and word index.
     words: BTreeMap<(u32, u32, u32), u64>,
 }
 
@@ -80,28 +80,29 @@ impl LocationSet {
 pub struct CompactionLimits {
     /// The segments to empty.
     pub segments: BTreeSet<u32>,
-    /// Maximum bytes of messages to gather. The message that reaches the limit is the last one.
+    /// Maximum bytes to gather. The last message may exceed the limit.
     pub gathered_bytes: u64,
     /// Maximum number of references from queues to the messages. Each needs up to [`CompactionPlan::REFERENCE_MEMORY`].
     /// A single message may exceed the limit.
     pub references: usize,
-    /// The definition of scattered messages.
+    /// Thresholds that decide which messages count as scattered.
     pub runs: RunLimits,
 }
 
-/// A *run* is a sequence of messages of a queue that follow each other in the log. Messages of short runs are scattered.
+/// A *run* is a series of one queue's messages that lie close together in the log. Messages in short runs count as
+/// scattered.
 #[derive(Debug, Clone, Copy)]
 pub struct RunLimits {
-    /// Maximum number of other bytes between two messages of a run.
+    /// Largest gap between two messages of a run, in bytes.
     pub gap: u32,
-    /// A run with this number of messages is long. A queue needs as many scattered messages for a compaction.
+    /// A run with this many messages is long. Also the minimum number of scattered messages worth gathering.
     pub messages: usize,
-    /// A run with this number of bytes is long.
+    /// A run with this many bytes is long.
     pub bytes: u64,
 }
 
 impl Default for RunLimits {
-    /// With long runs, 3,000 reads a second deliver at least 48,000 messages or 94 MiB.
+    /// With these limits, 3,000 reads per second of long runs yield at least 48,000 messages or 94 MiB.
     fn default() -> Self {
         Self {
             gap: 4 << 10,
@@ -114,19 +115,19 @@ impl Default for RunLimits {
 /// Plans the compactions of one leader.
 #[derive(Debug, Default)]
 pub struct CompactionPlanner {
-    /// The number of messages that had left each long queue at `measured_ms`.
+    /// How many messages had left each long queue as of `measured_ms`.
     removed: BTreeMap<QueueId, u64>,
     measured_ms: u64,
-    /// The compaction records of this leader: their ends by segment and offset. Their messages are not gathered again. Two
-    /// queues that share some messages could otherwise take turns forever.
+    /// End offsets of this leader's compaction records, by segment and start offset. Their messages are never gathered
+    /// again, or two queues that share some messages could keep moving them forever.
     records: BTreeMap<(u32, u32), u64>,
 }
 
 impl CompactionPlanner {
-    /// Selects messages. `now_ms`: the time of a monotonic clock in milliseconds.
+    /// Selects the messages to rewrite. `now_ms` is a monotonic time in milliseconds.
     ///
-    /// All shards must have applied all earlier compaction records before their snapshots. Otherwise they would name different
-    /// locations for a shared message, which would then get several copies.
+    /// Every shard must have applied all earlier compaction records before taking its snapshot. Otherwise shards would
+    /// disagree on where a shared message is, and it would be copied more than once.
     pub fn plan(
         &mut self,
         snapshots: &[&Snapshot],
@@ -135,7 +136,7 @@ impl CompactionPlanner {
     ) -> CompactionPlan {
         let queues: Vec<&QueueSnapshot> = snapshots.iter().flat_map(|it| &it.queues).collect();
         let mut selection = Selection::new(limits);
-        // Disk space comes first.
+        // Freeing disk space takes priority over gathering.
         let _ = selection.add_segments(&queues);
         let mut longest_skipped = 0;
         if limits.gathered_bytes > 0 {
@@ -158,7 +159,8 @@ impl CompactionPlanner {
             .retain(|(segment, _), _| live.contains_key(segment));
     }
 
-    /// Returns the long queues whose messages will stay for a while. Sets `longest_skipped` to the length of the longest other one.
+    /// Returns the long queues that won't drain soon. Sets `longest_skipped` to the length of the longest one that
+    /// will.
     fn waiting<'a>(
         &mut self,
         queues: &[&'a QueueSnapshot],
@@ -177,7 +179,7 @@ impl CompactionPlanner {
             }
             let removed = queue.next_sequence.saturating_sub(len);
             self.removed.insert(queue.id, removed);
-            // Without an earlier number, the rate is too high. The next plan has the right one.
+            // The first measurement overestimates the rate. The next plan corrects that.
             let recent = removed.saturating_sub(before.get(&queue.id).copied().unwrap_or(0));
             if recent.saturating_mul(WAITING_MILLIS) / elapsed < len {
                 waiting.push(*queue);
@@ -227,7 +229,8 @@ impl CompactionPlanner {
         ControlFlow::Continue(())
     }
 
-    /// Returns false if an earlier compaction has moved the message at `at`, or this one empties its segment.
+    /// Returns false if the message at `at` was moved by an earlier compaction, or is in a segment that this one
+    /// empties.
     fn may_gather(&self, at: Location, limits: &CompactionLimits) -> bool {
         let mut earlier = self
             .records
@@ -240,7 +243,7 @@ impl CompactionPlanner {
 /// The current run of a queue, see [`RunLimits`].
 #[derive(Debug, Default)]
 struct Run {
-    /// All messages of a short run, and none of a long one.
+    /// The run's messages. Cleared once the run becomes long.
     messages: Vec<LoggedMessage>,
     bytes: u64,
     is_long: bool,
@@ -268,7 +271,7 @@ impl Run {
         }
     }
 
-    /// Begins the next run. Returns the messages of this one if it is short.
+    /// Ends the run, and returns its messages if it was short.
     fn end(&mut self) -> impl Iterator<Item = LoggedMessage> {
         self.bytes = 0;
         self.is_long = false;
@@ -279,7 +282,7 @@ impl Run {
 /// A reference to a selected message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Move {
-    /// Number of the message in the order of the copies.
+    /// The message's index in the order of copying.
     number: u32,
     location: Location,
     reference: Reference,
@@ -295,7 +298,7 @@ struct SelectedMessage {
 /// The messages that a plan has selected so far.
 struct Selection<'a> {
     limits: &'a CompactionLimits,
-    /// The messages of only one queue.
+    /// References to copy. Those of shared messages are added last, by `add_references`.
     moves: Vec<Move>,
     shared: BTreeMap<Location, SelectedMessage>,
     gathered_messages: u64,
@@ -344,7 +347,8 @@ impl<'a> Selection<'a> {
         ControlFlow::Continue(())
     }
 
-    /// Selects a message unless the selection is full. Continues with false if another queue has selected it.
+    /// Selects a message, or breaks if the selection is full. Continues with false if another queue already selected
+    /// it.
     fn add(&mut self, queue: QueueId, message: LoggedMessage) -> ControlFlow<(), bool> {
         // A shared message needs an entry in `shared` besides its references.
         if self.moves.len() + 2 * self.shared.len() >= self.limits.references {
@@ -375,7 +379,7 @@ impl<'a> Selection<'a> {
             let references = shared.references as usize;
             let reference_bytes = (references * REFERENCE_LEN) as u64;
             let is_gathered = !self.limits.segments.contains(&location.segment);
-            // The references lie between the copies, which would then be scattered, too.
+            // References are stored between the copies, so too many would leave the copies scattered again.
             let is_useless = is_gathered && reference_bytes > self.limits.runs.gap.into();
             let is_kept = !is_useless && (references <= room || !has_kept_one);
             if is_kept {
@@ -435,7 +439,7 @@ impl Move {
     }
 }
 
-/// The messages of one compaction, in the order of their copies.
+/// The messages that one compaction rewrites, in order.
 #[derive(Debug, Default)]
 pub struct CompactionPlan {
     moves: Vec<Move>,
@@ -443,14 +447,14 @@ pub struct CompactionPlan {
     taken: usize,
     /// Number of messages that were selected because they are scattered.
     pub gathered_messages: u64,
-    /// Size of these messages in bytes, with the references of shared ones.
+    /// Size of the gathered messages in bytes, including the references of shared ones.
     pub gathered_bytes: u64,
     /// Number of messages in the longest queue that was skipped because its consumers keep up.
     pub longest_skipped: u64,
 }
 
 impl CompactionPlan {
-    /// Maximum bytes of memory for each reference while a plan grows.
+    /// Peak memory per reference while a plan is being built, in bytes.
     pub const REFERENCE_MEMORY: usize = 2 * size_of::<Move>();
 
     /// Returns true if no messages remain.
@@ -458,7 +462,8 @@ impl CompactionPlan {
         self.taken == self.moves.len()
     }
 
-    /// Takes the messages for the next compaction record: at most `max_bytes` with their references, or a single larger one.
+    /// Takes the messages for the next compaction record: up to `max_bytes` including references, but always at least
+    /// one message.
     pub fn next_record(&mut self, max_bytes: usize) -> Option<Vec<LiveRecord>> {
         let mut messages = Vec::new();
         let mut bytes = 0;

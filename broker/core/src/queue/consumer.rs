@@ -58,16 +58,16 @@ pub enum StreamOffset {
     Number(u64),
     /// The first message at or after this time, in milliseconds since the Unix epoch.
     Timestamp(u64),
-    /// The first message of the last given milliseconds.
+    /// The first message published within this many milliseconds before now.
     Interval(u64),
 }
 
-/// Memory of deliveries to all consumers on their way to the sockets. Initially unlimited.
+/// Memory budget for deliveries on their way to consumers' sockets. Unlimited by default.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct DeliveryRoom {
-    /// Bytes that further deliveries of all shards may use.
+    /// Bytes still available, shared by all shards.
     free: u64,
-    /// The part of them that this shard may use without a reservation.
+    /// How much of `free` this shard may use without a reservation.
     unreserved: u64,
 }
 
@@ -78,7 +78,7 @@ impl Default for DeliveryRoom {
 }
 
 impl DeliveryRoom {
-    /// Returns the room of a shard. The other shards run at the same time, and see the same `free` bytes.
+    /// Creates one shard's budget. Other shards run concurrently and see the same `free` bytes.
     pub(super) const fn new(free: u64) -> Self {
         Self {
             free,
@@ -91,10 +91,10 @@ impl DeliveryRoom {
         self.unreserved == 0
     }
 
-    /// Returns the delivery credit of one consumer.
+    /// Returns the delivery credit per consumer.
     ///
-    /// Each consumer may use an eighth of the remaining room. The total then stays below the limit
-    /// for any number of clients that do not read, and the others continue with less credit.
+    /// Each consumer may use an eighth of the remaining budget. That keeps the total within the limit however many
+    /// clients stop reading, while the others carry on with less credit.
     fn credit(self) -> DeliveryCredit {
         const MESSAGE_BYTES: u64 = DELIVERY_CREDIT_BYTES / DELIVERY_CREDIT_MESSAGES as u64;
         let bytes = (self.free / 8).clamp(DELIVERY_CREDIT_MIN_BYTES, DELIVERY_CREDIT_BYTES);
@@ -104,7 +104,7 @@ impl DeliveryRoom {
         }
     }
 
-    /// Uses room for a message.
+    /// Charges a message to the budget.
     pub(super) fn record_delivery(&mut self, bytes: usize) {
         let bytes = bytes as u64 + DELIVERY_BYTES;
         self.free = self.free.saturating_sub(bytes);
@@ -112,7 +112,7 @@ impl DeliveryRoom {
     }
 }
 
-/// Limits of the messages between a queue and the socket of one consumer.
+/// Limits how much may be buffered between a queue and one consumer's socket.
 struct DeliveryCredit {
     messages: u32,
     bytes: u64,
@@ -120,20 +120,20 @@ struct DeliveryCredit {
 
 /// Delivery state of a consumer.
 ///
-/// Besides the prefetch limit, delivery credit bounds the messages that wait in the session for the
-/// socket. Messages for a slow client therefore stay in the queue, ready or [assigned](super::assignment).
+/// In addition to the prefetch limit, delivery credit bounds how many messages the session buffers for the socket.
+/// Messages for a slow client therefore stay in the queue, either ready or [assigned](super::assignment).
 #[derive(Debug)]
 pub(super) struct Consumer {
     subscription: Subscription,
     unsent_messages: u32,
     unsent_bytes: u64,
-    /// `None` instead of an empty list.
+    /// `None` when no messages are assigned.
     assigned: Option<Box<AssignedMessages>>,
-    /// Set while the consumer is a candidate for assignments. It saves a search at each acknowledgement.
+    /// Caches whether the consumer is a candidate for assignments, which saves a lookup on every acknowledgement.
     pub(super) is_candidate: bool,
     /// Set while the consumer is in the round-robin order.
     in_turn: bool,
-    /// Set while the removal of the consumer waits for the log. It gets no more messages.
+    /// Set while the consumer's removal is waiting for a commit. It gets no more messages.
     leaving: bool,
     /// Set while the channel of the consumer is at its prefetch limit. The consumer gets no messages.
     paused: bool,
@@ -221,7 +221,8 @@ impl Consumer {
         self.wants_message(held) && self.assigned.is_none() && self.has_credit(room)
     }
 
-    /// Returns true if the client asks for a message while it holds `held` unacknowledged ones.
+    /// Returns true if the client, holding `held` unacknowledged messages, may be given another. Ignores delivery
+    /// credit.
     fn wants_message(&self, held: u32) -> bool {
         if self.leaving || self.paused || self.drained {
             return false;
@@ -297,8 +298,7 @@ impl Consumer {
         self.unsent_bytes = self.unsent_bytes.saturating_sub(bytes);
     }
 
-    /// Returns the priority if the consumer can rejoin the round-robin order, and marks it as
-    /// waiting.
+    /// If the consumer can rejoin the round-robin order, marks it as rejoined and returns its priority.
     pub(super) fn rejoin_turn(&mut self, held: u32, room: DeliveryRoom) -> Option<i32> {
         let joins = !self.in_turn && self.can_take(held, room);
         self.in_turn |= joins;

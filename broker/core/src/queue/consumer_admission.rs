@@ -1,4 +1,4 @@
-//! Adds and times out the consumers of a queue.
+//! Admits new consumers to a queue, and removes those that time out.
 
 use alloc::vec::Vec;
 
@@ -10,10 +10,10 @@ use crate::identity::ConsumerKey;
 use crate::limits::STREAM_CONSUMERS;
 
 impl Queue {
-    /// Returns the reason to reject a consumer.
+    /// Returns why the queue must refuse this consumer, if there is a reason.
     ///
-    /// Like in RabbitMQ, only classic queues support exclusive consumers, and not together with a
-    /// single active consumer.
+    /// As in RabbitMQ, only classic queues support exclusive consumers, and not in combination with single active
+    /// consumer.
     pub(super) fn refusal(&self, subscription: &Subscription) -> Option<SubscribeError> {
         let exclusive = self.settings.kind == QueueKind::Classic
             && (self.consumers.has_exclusive_consumer()
@@ -50,7 +50,7 @@ impl Queue {
             self.consumers.subscribe(key, subscription);
             return;
         };
-        // Messages of a stream are available to all consumers, so they need no timeout.
+        // An unacknowledged stream message doesn't block other consumers, so no timeout is needed.
         subscription.consumer_timeout = None;
         let stream_options = subscription.stream.take().unwrap_or_default();
         let number = self.consumers.subscribe(key, subscription);
@@ -59,8 +59,8 @@ impl Queue {
             .attach(number, &stream_options, &stream.messages, now_ms);
     }
 
-    /// Cancels the consumers without acknowledgements if the queue has an ordering key. They have subscribed before a policy set
-    /// the key, and a delivery to them would remove a message that has to wait for its key.
+    /// Cancels no-ack consumers if the queue has an ordering key. They subscribed before a policy set the key, and
+    /// delivering to them would remove messages that have to wait for their key.
     pub(super) fn cancel_unordered_consumers(&mut self, context: &mut QueueContext<'_>) {
         if self.settings.ordering_key.is_none() {
             return;
@@ -93,8 +93,8 @@ impl Queue {
         }
     }
 
-    /// Removes consumers that exceeded their acknowledgement timeout and requeues their messages.
-    /// Like in RabbitMQ, this does not increase the delivery count.
+    /// Removes consumers that exceeded their acknowledgement timeout and requeues their messages. As in RabbitMQ, this
+    /// doesn't increase the delivery count.
     pub(super) fn remove_timed_out(&mut self, context: &mut QueueContext<'_>) {
         let timed_out = self.consumers.timed_out(context.now_ms);
         if timed_out.is_empty() {

@@ -1,7 +1,7 @@
-//! Acknowledgement timeouts without a timestamp per message.
+//! Tracks acknowledgement timeouts without storing a timestamp per message.
 //!
-//! Messages that a holder receives within one step share an age group. A message stores only the
-//! index of its group:
+//! Time is divided into steps. Messages that a holder receives within one step share an age group, and each message
+//! stores only the index of its group:
 //!
 //! ```text
 //! delivered    t0          t1 = t0 + step     t2           now
@@ -73,7 +73,7 @@ impl AckTimeout {
         self.ages.iter_mut().for_each(|age| age.since_ms = now_ms);
     }
 
-    /// Lets all messages time out `millis` milliseconds later.
+    /// Postpones all timeouts by `millis` milliseconds.
     pub(super) fn postpone(&mut self, millis: u64) {
         for age in &mut self.ages {
             age.since_ms = age.since_ms.saturating_add(millis);

@@ -1,4 +1,4 @@
-//! Consumers of a queue and the holders of its unacknowledged messages.
+//! Tracks a queue's consumers and other *holders*: the owners of its unacknowledged messages.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -14,8 +14,7 @@ use super::statistics::{ConsumerStatistics, ConsumerStatus};
 use super::turns::Turns;
 use crate::identity::{ChannelKey, ClaimToken, ConnectionId, ConsumerKey};
 
-/// A channel that holds messages or has a consumer. The consumer is `None` after `basic.cancel` and
-/// for `basic.get`.
+/// A consumer, or a channel that holds messages without one (after `basic.cancel` or `basic.get`).
 #[derive(Debug)]
 struct ConsumerEntry {
     key: ConsumerKey,
@@ -24,12 +23,12 @@ struct ConsumerEntry {
     consumer: Option<Consumer>,
     /// Set if the messages have an acknowledgement timeout.
     ack_timeout: Option<Box<AckTimeout>>,
-    /// Set if the client can claim the messages after a reconnect.
+    /// Set if the client can resume after a reconnect.
     token: Option<ClaimToken>,
 }
 
-/// Identifies the holder of a message in its slot. The lower [`NUMBER_BITS`] bits are the index of
-/// the holder, the others the age group in its [`AckTimeout`].
+/// Identifies a message's holder in the store. The low [`NUMBER_BITS`] bits are the holder's number, and the rest are
+/// the age group in its [`AckTimeout`].
 pub(super) type HolderToken = u32;
 
 /// Allows 134 million holders, more than fit in memory.
@@ -46,7 +45,7 @@ fn number_of(token: HolderToken) -> u32 {
 /// Selects the consumers that get messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DispatchMode {
-    /// All consumers in turn.
+    /// Round-robin over all consumers.
     RoundRobin,
     /// All consumers, each up to its limits. Streams use it, because their consumers do not compete
     /// for messages.
@@ -65,9 +64,9 @@ pub(super) struct Consumers {
     entries: NumberTable<ConsumerEntry>,
     numbers: BTreeMap<ConsumerKey, u32>,
     consumers: usize,
-    /// Sum of the entries' unacknowledged messages. Each input of the queue needs it.
+    /// Total unacknowledged messages. Cached because every input needs it.
     held: u64,
-    /// The part of `held` that is not sent yet.
+    /// How many of the `held` messages have not been sent yet.
     assigned: u64,
     dispatch_mode: DispatchMode,
     /// Consumers that can take a message. With a single active consumer, the ones that wait to
@@ -79,7 +78,7 @@ pub(super) struct Consumers {
     deadline: Option<u64>,
     /// Memory that deliveries may still use. The shard updates it before each dispatch.
     room: DeliveryRoom,
-    /// Tokens of the entries that were removed since [`Self::take_former_claimants`].
+    /// Resume tokens of the entries removed since the last [`Self::take_former_claimants`].
     former_claimants: Vec<ClaimToken>,
     /// Consumers that may have room for an [assigned](super::assignment) message.
     candidates: Turns,
@@ -109,17 +108,17 @@ impl Consumers {
         }
     }
 
-    /// Returns true if there is no consumer or holder, and the queue has taken all that former ones have left.
+    /// Returns true if there are no consumers or holders, and no cleanup is pending for former ones.
     pub(super) fn is_empty(&self) -> bool {
         self.numbers.is_empty() && self.former_claimants.is_empty() && self.unassigned.is_empty()
     }
 
-    /// Begins a dispatch with the memory that deliveries may use.
+    /// Sets the delivery memory budget for the next dispatch.
     pub(super) fn set_room(&mut self, room: DeliveryRoom) {
         self.room = room;
     }
 
-    /// Returns the memory that further deliveries may use.
+    /// Returns what is left of the delivery memory budget.
     pub(super) fn room(&self) -> DeliveryRoom {
         self.room
     }
@@ -256,8 +255,8 @@ impl Consumers {
         number
     }
 
-    /// Makes a consumer with claimed messages the single active one, as it was before its reconnect. Returns false if the queue
-    /// needs none, or if the active one holds messages, too.
+    /// Makes a consumer that resumed with messages the single active consumer again. Returns false if the queue isn't
+    /// in that mode, or if the current active consumer also holds messages.
     fn resume_active(&mut self, number: u32) -> bool {
         if !matches!(self.dispatch_mode, DispatchMode::SingleActive { .. }) {
             return false;
@@ -275,20 +274,20 @@ impl Consumers {
         true
     }
 
-    /// Gives a holder its token, and adds its entry if there is none.
+    /// Sets a holder's resume token, creating its entry if necessary.
     pub(super) fn add_claimant(&mut self, key: ConsumerKey, token: ClaimToken) {
         let number = self.number(key);
         let former = self.entry_mut(number).token.replace(token);
         self.former_claimants.extend(former);
     }
 
-    /// Returns whether the holder with this number can claim its messages.
+    /// Returns whether the holder with this number can resume.
     #[inline]
     pub(super) fn has_token(&self, number: u32) -> bool {
         self.entry(number).token.is_some()
     }
 
-    /// Returns whether a holder can claim its messages.
+    /// Returns whether the holder with this key can resume.
     pub(super) fn is_claimant(&self, key: ConsumerKey) -> bool {
         let number = self.numbers.get(&key);
         number.is_some_and(|number| self.has_token(*number))
@@ -308,8 +307,8 @@ impl Consumers {
             .collect()
     }
 
-    /// Ends the consumer of a holder, and separates the holder from its connection. Returns its new key, or `None` if it holds
-    /// no message and is removed.
+    /// Cancels a holder's consumer and detaches the holder from its connection. Returns its new key, or `None` if it
+    /// was removed because it held no messages.
     pub(super) fn disconnect(&mut self, key: ConsumerKey) -> Option<ConsumerKey> {
         self.unsubscribe(key);
         let number = self.numbers.remove(&key)?;
@@ -337,7 +336,7 @@ impl Consumers {
         core::mem::take(&mut self.former_claimants)
     }
 
-    /// Stops deliveries to consumers whose removal waits for the log.
+    /// Stops deliveries to consumers whose removal is waiting for a commit.
     pub(super) fn stop_deliveries(&mut self, leaves: impl Fn(&ConsumerKey) -> bool) {
         let leaving = self
             .entries
@@ -367,7 +366,7 @@ impl Consumers {
         self.activate();
     }
 
-    /// Returns true if there are consumers, and each of them is drained.
+    /// Returns true if there is at least one consumer and all are drained.
     pub(super) fn are_all_drained(&self) -> bool {
         self.consumers > 0
             && self
@@ -465,7 +464,7 @@ impl Consumers {
         }
     }
 
-    /// Returns the next consumer and whether it needs no acknowledgements.
+    /// Returns the number and no-ack flag of the next consumer that can take a message.
     pub(super) fn next(&mut self) -> Option<(u32, bool)> {
         match self.dispatch_mode {
             DispatchMode::RoundRobin | DispatchMode::Readers => self.next_in_turn(),
@@ -559,8 +558,8 @@ impl Consumers {
         key
     }
 
-    /// Records a message for `basic.get` or a claim with an acknowledgement timeout in milliseconds, and
-    /// returns its token.
+    /// Charges a message from `basic.get` or a resume request to `key`, and returns the holder token. `timeout` is the
+    /// acknowledgement timeout in milliseconds.
     pub(super) fn record_get(
         &mut self,
         key: ConsumerKey,
@@ -636,7 +635,7 @@ impl Consumers {
         released
     }
 
-    /// Removes the next consumer from the round-robin order, because it has no message to read.
+    /// Takes the next consumer out of the round-robin order because it has nothing to read.
     pub(super) fn skip_turn(&mut self, number: u32) {
         if let Some(consumer) = &mut self.entry_mut(number).consumer {
             consumer.end_turn();
@@ -664,7 +663,7 @@ impl Consumers {
             .for_each(|ack_timeout| ack_timeout.extend(now_ms));
     }
 
-    /// Lets all acknowledgement timeouts end `millis` milliseconds later.
+    /// Postpones all acknowledgement timeouts by `millis` milliseconds.
     pub(super) fn postpone_timeouts(&mut self, millis: u64) {
         for holder in self.entries.values_mut() {
             if let Some(ack_timeout) = &mut holder.ack_timeout {
@@ -804,8 +803,7 @@ impl Consumers {
             .take_while(move |(key, _)| key.connection == connection)
     }
 
-    /// Asserts that the holders account for exactly the messages that the store has for them: `held`
-    /// by holder token, and `assigned` in total.
+    /// Asserts that the holders' counts match the store's: `held` per holder token, and `assigned` in total.
     pub(super) fn assert_holds(&self, held: &BTreeMap<HolderToken, u32>, assigned: u64) {
         let mut sent: BTreeMap<u32, u32> = BTreeMap::new();
         for (token, count) in held {
@@ -894,7 +892,7 @@ impl Consumers {
         !self.with_assigned.is_empty()
     }
 
-    /// Returns the next consumer with an assigned message and delivery credit, and whether it needs no acknowledgements.
+    /// Returns the number and no-ack flag of the next consumer that has an assigned message and credit to send it.
     pub(super) fn next_with_assigned(&mut self) -> Option<(u32, bool)> {
         while let Some(number) = self.with_assigned.current() {
             if let Some(consumer) = &self.entry(number).consumer
@@ -935,7 +933,7 @@ impl Consumers {
         key
     }
 
-    /// Gives the assigned messages of a consumer back. The next dispatch makes them ready.
+    /// Takes back a consumer's assigned messages. The next dispatch makes them ready again.
     fn unassign(&mut self, number: u32) {
         let holder = self.entries.get_mut(number).expect(HAS_ENTRY);
         let Some(consumer) = &mut holder.consumer else {

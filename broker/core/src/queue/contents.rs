@@ -14,9 +14,9 @@ use super::dispatch::QueueContext;
 use super::store::{Amount, State, Transition};
 use super::{DeadLettering, Overflow, Queue};
 
-/// Numbers of messages by state, or their sizes in bytes.
+/// Message counts by state, or the corresponding sizes in bytes.
 ///
-/// A size counts the bodies. For a stream, it counts the messages as the log stores them.
+/// Sizes cover only the bodies, except in streams, where they cover whole messages as stored in the log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Contents {
     /// Messages that wait for a consumer. For a stream, all messages; for a delayed exchange, those that are not due.
@@ -25,7 +25,7 @@ pub struct Contents {
     pub unacked: u64,
     /// Messages in a retry delay.
     pub delayed: u64,
-    /// Dead letters that have not reached their next queues. For a delayed exchange, the due messages on their way.
+    /// Dead letters that have not reached their target queues. For a delayed exchange, due messages being routed.
     pub dead_letters: u64,
 }
 
@@ -35,7 +35,7 @@ impl Contents {
         self.ready + self.unacked + self.delayed + self.dead_letters
     }
 
-    /// Returns the sum over the states in which no client holds a message.
+    /// Returns the total without unacknowledged messages.
     pub const fn waiting(&self) -> u64 {
         self.total() - self.unacked
     }
@@ -50,7 +50,7 @@ impl Contents {
 }
 
 impl Queue {
-    /// Returns the numbers of messages.
+    /// Returns the message counts.
     #[inline]
     pub(super) fn messages(&self) -> Contents {
         if let Some(stream) = &self.stream {
@@ -74,7 +74,7 @@ impl Queue {
         messages
     }
 
-    /// Returns the sizes of the messages. Scans those that are not ready.
+    /// Returns the message sizes. This scans the messages that are not ready.
     pub(super) fn bytes(&self) -> Contents {
         if let Some(stream) = &self.stream {
             return Contents {
@@ -95,7 +95,7 @@ impl Queue {
         bytes
     }
 
-    /// Returns the messages that count towards the length limits. A stream has its retention instead.
+    /// Returns what counts towards the length limits. Streams use retention instead.
     pub(super) fn length(&self) -> Amount {
         // Only ready messages can be dropped. If others counted, newer messages would be dropped in their place.
         if self.settings.overflow == Overflow::DropHead {
@@ -104,7 +104,7 @@ impl Queue {
         self.backlog()
     }
 
-    /// Returns the messages that no client holds and that the queue still has to deliver. A stream has none.
+    /// Returns the messages that the queue still has to deliver and no client holds. Always zero for a stream.
     fn backlog(&self) -> Amount {
         let Some(features) = &self.features else {
             return self.ready_amount();
@@ -134,7 +134,8 @@ impl Queue {
         }
         self.end_lost_claimants(context);
         let keeps_dead_letters = self.keeps_dead_letters_in_purge(context);
-        // During an alarm, the purge has to free the space of overdue messages. As dead letters, they would need more.
+        // Dead-letter overdue messages instead of purging them, except during an alarm: the purge is then meant to free
+        // space, and dead letters would need more.
         if keeps_dead_letters
             && self.settings.dead_lettering == DeadLettering::AtMostOnce
             && !context.alarms.memory
@@ -143,7 +144,8 @@ impl Queue {
             self.dead_letter_overdue(context);
         }
         let before = self.messages().total();
-        // These messages can hold ordering keys, so they go before the messages behind the keys.
+        // Delayed retries and dead letters can keep ordering keys busy, so purge them before the messages waiting for
+        // those keys.
         self.purge_retry_delays(context);
         if !keeps_dead_letters {
             self.purge_dead_letters(context);
@@ -164,8 +166,9 @@ impl Queue {
         }
     }
 
-    /// In RabbitMQ, at-most-once dead letters have left their queue at once, so a purge must not lose them. If they have no
-    /// room, however, nothing else might ever free their space.
+    /// Returns whether a purge spares pending dead letters. In RabbitMQ, at-most-once dead letters leave their queue
+    /// immediately, so a purge must not lose them. If they are stuck, however, a purge may be the only way to free
+    /// their space.
     fn keeps_dead_letters_in_purge(&self, context: &QueueContext<'_>) -> bool {
         let Some(features) = &self.features else {
             return false;
@@ -186,7 +189,7 @@ impl Queue {
                 .push((self.id, features.dead.count()));
         }
         let (in_flight, waiting) = features.dead.take_all(context.budget);
-        // The router still settles its messages, and the queue then ignores their positions.
+        // The router will still settle these messages. The queue ignores those settlements.
         for position in in_flight {
             self.remove(position, State::Held, context);
         }

@@ -1,10 +1,10 @@
-//! Deduplication of messages by the header `x-deduplication-header`.
+//! Deduplicates messages by their `x-deduplication-header`.
 //!
-//! A logged message is only a duplicate of logged messages, because it is confirmed and a restart
-//! must find the original. A transient message is a duplicate of either kind.
+//! A logged message can only be a duplicate of another logged message, because once it is confirmed the original must
+//! survive a restart. A transient message can be a duplicate of either kind.
 //!
-//! Keys of logged messages depend only on the log, so that a replay drops the same duplicates. If a
-//! queue rejects a logged message, its key stays known until the log contains the rejection:
+//! The keys of logged messages depend only on the log, so that a replay drops the same duplicates. If a queue rejects a
+//! logged message, it remembers the key until the rejection is committed:
 //!
 //! ```text
 //! log   message with key 1      other messages with key 1       forget key 1
@@ -35,7 +35,7 @@ pub(super) struct DeduplicationCache {
 pub(super) struct KeyLookup {
     /// State of the key before this message.
     pub(super) state: KeyState,
-    /// Set if the log before this message determines the state.
+    /// Set if an earlier logged message had the key, so that a replay will find it too.
     pub(super) by_log: bool,
 }
 
@@ -44,7 +44,7 @@ pub(super) struct KeyLookup {
 pub(super) enum KeyState {
     /// The key is unknown.
     New,
-    /// The queue has had a message with this key.
+    /// The queue has already seen this key.
     Duplicate,
     /// A message with this key was rejected, and the rejection is not committed.
     Refused,
@@ -71,7 +71,7 @@ impl DeduplicationCache {
         }
     }
 
-    /// Looks up the key of a message that arrived at `time_ms`, and adds it.
+    /// Looks up the key of a message that arrived at `time_ms`, and remembers it.
     pub(super) fn check_key(
         &mut self,
         key: u128,

@@ -26,11 +26,11 @@ use crate::queue_settings::OrderingKey;
 pub(super) struct MessageSource<'a> {
     pub(super) message_cache: &'a mut MessageCache,
     pub(super) bodies: &'a mut dyn BodyReader,
-    /// The result of the last [`prepare`](Self::prepare).
+    /// The message read by the last [`prepare`](Self::prepare).
     prepared: Option<(Location, Option<Message>)>,
-    /// True if the queue has met a message that waits for its repair.
+    /// Set if the queue reached a corrupt message that is awaiting repair.
     pub(super) awaits_repair: bool,
-    /// True if the queue has met a message that is too large for the memory of deliveries.
+    /// Set if the queue reached a message that doesn't fit in the delivery memory budget.
     pub(super) awaits_memory: bool,
     pub(super) reads: LogReads,
 }
@@ -42,11 +42,11 @@ pub(super) struct ActiveAlarms {
     pub(super) disk: bool,
 }
 
-/// Dependencies of a queue while it handles an input.
+/// The shard's state and I/O that a queue borrows while it handles an input.
 pub(super) struct QueueContext<'a> {
     /// Clock in milliseconds since the Unix epoch.
     pub(super) now_ms: u64,
-    /// The clock at the start of this epoch.
+    /// Start time of this epoch.
     pub(super) started_ms: u64,
     /// See [`Shard::set_claim_timeout`](super::Shard::set_claim_timeout).
     pub(super) claim_timeout: Option<u64>,
@@ -59,7 +59,7 @@ pub(super) struct QueueContext<'a> {
 }
 
 impl QueueContext<'_> {
-    /// Returns the time until which a claimant that is missing from now on can return.
+    /// Returns the resume deadline for a claimant that disappears now.
     pub(super) fn claim_deadline(&self) -> u64 {
         let timeout = self.claim_timeout.unwrap_or(CLAIM_TIMEOUT_MILLIS);
         self.now_ms.saturating_add(timeout)
@@ -78,15 +78,15 @@ impl<'a> MessageSource<'a> {
         }
     }
 
-    /// Returns whether a message of `bytes` may leave its queue now, see [`BodyReader::reserve`]. A small one needs no
-    /// reservation, because other limits bound their number.
+    /// Reserves memory for a message of `bytes` and returns whether it may leave its queue now; see
+    /// [`BodyReader::reserve`]. Small messages need no reservation, because other limits bound their number.
     #[inline]
     pub(super) fn reserve(&mut self, bytes: u32, purpose: MemoryPurpose) -> bool {
         u64::from(bytes) <= DELIVERY_CREDIT_MIN_BYTES || self.reserve_any(bytes, purpose)
     }
 
-    /// Like [`Self::reserve`], for a consumer. Each consumer has the smallest delivery credit in any case, so
-    /// small messages need a reservation, too, when the shard has used its part of the `room`.
+    /// Like [`Self::reserve`], for a delivery to a consumer. Every consumer is guaranteed a minimum of credit, so once
+    /// the shard has used its share of the budget, small messages need a reservation too.
     #[inline]
     pub(super) fn reserve_delivery(&mut self, bytes: u32, room: DeliveryRoom) -> bool {
         let purpose = MemoryPurpose::Delivery;
@@ -102,8 +102,8 @@ impl<'a> MessageSource<'a> {
         is_granted
     }
 
-    /// Reads a logged message before it leaves its queue, and keeps it for the next [`message`](Self::message). Returns false
-    /// if the message has to stay, because it waits for its repair.
+    /// Reads a logged message before it leaves its queue, and keeps it for the next [`message`](Self::message) call.
+    /// Returns false if the message is awaiting repair and must stay queued.
     pub(super) fn prepare(&mut self, location: Location) -> bool {
         let message = self.read(location);
         self.keep(location, message)
@@ -135,7 +135,7 @@ impl<'a> MessageSource<'a> {
         cached.or_else(|| self.reads.read(location, self.bodies))
     }
 
-    /// Returns the message of `body`, or `None` if it was damaged on the disk.
+    /// Returns the message for `body`, or `None` if it is corrupt on disk.
     pub(super) fn message(&mut self, body: Body) -> Option<Message> {
         match body {
             Body::Memory(message) => Some(message),
@@ -147,7 +147,7 @@ impl<'a> MessageSource<'a> {
         }
     }
 
-    /// Returns the delivery of a message, or `None` if it was damaged in the log.
+    /// Builds the delivery for a message, or returns `None` if the message is corrupt.
     pub(super) fn delivery(&mut self, queue: QueueId, found: FoundMessage) -> Option<Delivery> {
         let FoundMessage {
             position,
@@ -168,7 +168,7 @@ impl<'a> MessageSource<'a> {
     }
 }
 
-/// Delivers messages to the consumers of a queue in turn.
+/// Delivers messages round-robin to a queue's consumers.
 pub(super) struct RoundRobinRecipient<'a, 's> {
     pub(super) queue: QueueId,
     pub(super) consumers: &'a mut Consumers,
@@ -182,9 +182,10 @@ pub(super) struct RoundRobinRecipient<'a, 's> {
     pub(super) no_ack: bool,
     /// Set if the queue has claimants.
     pub(super) window: Option<&'a mut ClaimWindow>,
-    /// Set if messages that wait for the window would be dropped. They go out, although an immediate restart loses their claims.
+    /// Set if messages might be dropped while waiting for the resume window. They are then sent without waiting, at the
+    /// risk that they can't be resumed after an immediate restart.
     pub(super) is_urgent: bool,
-    /// Sequence number of the current message, if its consumer can claim it.
+    /// Sequence number of the current message, if its consumer can resume.
     pub(super) sequence: Option<u64>,
     pub(super) delivered: DeliveredCounts,
     /// Set if the queue has an ordering key.
@@ -192,7 +193,7 @@ pub(super) struct RoundRobinRecipient<'a, 's> {
     pub(super) skipped: &'a mut Vec<SkippedMessage>,
 }
 
-/// A message that a consumer should get, but that it cannot get.
+/// A message that was taken for a consumer but turned out to be undeliverable.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SkippedMessage {
     pub(super) position: u64,
@@ -202,7 +203,7 @@ pub(super) struct SkippedMessage {
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum SkipReason {
-    /// It was damaged in the log.
+    /// The message is corrupt.
     Damaged,
     /// An earlier message with the same ordering key is not settled.
     BehindKey { redelivered: bool },
@@ -228,7 +229,8 @@ impl DeliveredCounts {
 
 impl Recipient for RoundRobinRecipient<'_, '_> {
     fn next(&mut self, bytes: u32, logged: Option<(Location, u64)>) -> Option<AckMode> {
-        // Each message from the line may add a key. Those that are due have theirs.
+        // Taking a message from the line may add a busy key. Due messages already own theirs, so they are exempt from
+        // the limit.
         if !self.may_scan() && self.next_due().is_none() {
             return None;
         }
@@ -274,8 +276,8 @@ impl Recipient for RoundRobinRecipient<'_, '_> {
 }
 
 impl RoundRobinRecipient<'_, '_> {
-    /// Reserves memory for a message of `bytes` to the current consumer. Returns false if the message has to wait for memory
-    /// or for the claim window. A transient message has no `sequence` number.
+    /// Reserves memory to send a message of `bytes` to the current consumer. Returns false if the message must wait for
+    /// memory or for the resume window. `sequence` is `None` for transient messages.
     #[inline]
     pub(super) fn reserve(&mut self, bytes: u32, sequence: Option<u64>) -> bool {
         self.sequence = None;
@@ -306,7 +308,7 @@ impl RoundRobinRecipient<'_, '_> {
         self.out.send(key.connection, Event::Deliver(key, delivery));
     }
 
-    /// Returns the position of the next message to deliver before those in line.
+    /// Returns the next message whose ordering key has become free; see [`KeyOrder::next_due`].
     pub(super) fn next_due(&self) -> Option<u64> {
         self.order.as_ref().and_then(|(order, _)| order.next_due())
     }
@@ -318,7 +320,7 @@ impl RoundRobinRecipient<'_, '_> {
             .is_none_or(|(order, _)| order.may_scan())
     }
 
-    /// Forgets a message from [`Self::next_due`] that the store does not have.
+    /// Forgets a message from [`Self::next_due`] that is no longer in the store.
     pub(super) fn forget_due(&mut self, position: u64) {
         if let Some((order, _)) = &mut self.order {
             order.forget_due(position);
@@ -340,7 +342,7 @@ pub(super) struct GetRecipient<'a, 's> {
     pub(super) ack_mode: Option<AckMode>,
     pub(super) source: &'a mut MessageSource<'s>,
     pub(super) got: Option<Delivery>,
-    /// Position of the message if it was damaged in the log.
+    /// Position of the message if it turned out to be corrupt.
     pub(super) damaged: Option<u64>,
 }
 

@@ -9,7 +9,7 @@ use crate::identity::{ClaimToken, ConnectionId, ConsumerKey, QueueId};
 #[cfg(doc)]
 use crate::limits::STREAM_CONSUMERS;
 
-/// An event of a shard for one connection.
+/// An event that a shard sends to one connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// Delivers a message to a consumer.
@@ -34,7 +34,7 @@ pub enum Event {
     },
     /// Answers a subscribe.
     Subscribed(ConsumerKey, Result<(), SubscribeError>),
-    /// Answers the claim of a holder, before [`Self::Subscribed`].
+    /// Answers a resume request. Sent before [`Self::Subscribed`].
     Claimed(ConsumerKey, ClaimAnswer),
     /// Answers a sync.
     Synced,
@@ -48,12 +48,12 @@ pub enum Event {
     Purged(u64),
     /// The queue of the consumer was deleted.
     ConsumerCancelled(ConsumerKey),
-    /// The consumer exceeded the acknowledgement timeout and was removed. Its messages of this
-    /// queue were requeued. Serial 0 stands for messages from `basic.get`.
+    /// The consumer exceeded its acknowledgement timeout and was removed, and its messages from this queue were
+    /// requeued. Serial 0 stands for messages from `basic.get`.
     ConsumerTimedOut(ConsumerKey, QueueId),
     /// Answers a pause. No delivery to the consumer follows.
     ConsumerPaused(ConsumerKey),
-    /// Answers a resume, after the deliveries that were ready for the consumer.
+    /// Answers a request to unpause, after any deliveries that were ready for the consumer.
     ConsumerResumed(ConsumerKey),
     /// A message must go to the dead-letter exchange or leave a delayed queue. Only
     /// [`ConnectionId::NODE`] receives this event. The queue keeps the message until the router
@@ -61,14 +61,14 @@ pub enum Event {
     DeadLetter(DeadLetter),
 }
 
-/// The answer to a claim.
+/// The reply to a resume request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClaimAnswer {
     /// The queue.
     pub queue: QueueId,
-    /// The token for the next claim of these messages.
+    /// The token to present the next time the client resumes.
     pub token: ClaimToken,
-    /// The position of each claimed message, or `None` if the claim does not get it. Empty if the queue does not exist.
+    /// The position of each requested message, or `None` if it could not be resumed. Empty if the queue doesn't exist.
     pub positions: Vec<Option<u64>>,
 }
 
@@ -81,20 +81,20 @@ pub struct GotMessage {
     pub ready: u64,
 }
 
-/// A message that the dead-letter router must route to its next queues.
+/// A message for the dead-letter router to route to its target queues.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeadLetter {
     /// The source queue.
     pub queue: QueueId,
     /// Position in the source queue, which settlements refer to.
     pub position: u64,
-    /// The reason.
+    /// Why the message is leaving its queue.
     pub reason: DeadLetterReason,
     /// Time of the event in milliseconds since the Unix epoch.
     pub at_ms: u64,
     /// Number of failed deliveries.
     pub delivery_count: u32,
-    /// Set if an earlier leader may have routed the message, too. The next queues deliver it with the flag `redelivered`.
+    /// Set if an earlier leader may already have routed the message. The target queues then flag it as redelivered.
     pub may_be_duplicate: bool,
     /// The message.
     pub message: Message,
@@ -122,7 +122,7 @@ pub enum SubscribeError {
     ExclusiveUse,
     /// The queue was deleted.
     QueueGone,
-    /// The stream has [`STREAM_CONSUMERS`] consumers.
+    /// The stream already has the maximum of [`STREAM_CONSUMERS`] consumers.
     TooManyConsumers,
     /// The queue has an ordering key, and the consumer does not acknowledge messages.
     NoAcknowledgements,
@@ -135,7 +135,7 @@ pub enum DeleteError {
     InUse,
     /// The queue has messages.
     NotEmpty,
-    /// Dead letters of the queue are on their way.
+    /// The queue is still sending dead letters.
     SendsDeadLetters,
 }
 
@@ -147,7 +147,7 @@ pub type Deleted = Result<u64, DeleteError>;
 pub enum Flushed {
     /// The dead letters have left, except for at-least-once ones that no queue accepts.
     Completely,
-    /// Dead letters remain, because they lack room or the time is over.
+    /// Some dead letters remain, because they stalled or the flush timed out.
     Partly,
 }
 
@@ -161,23 +161,22 @@ pub struct ShardOutput {
     /// Index into `events` of the connection that got the last event.
     last: usize,
     index: BTreeMap<ConnectionId, usize>,
-    /// Auto-delete queues without consumers, and queues whose expiry time is over.
+    /// Queues to delete: auto-delete queues that lost their last consumer, and expired queues.
     pub unused: Vec<QueueId>,
     /// Results of deletions, by request.
     pub deleted: Vec<(u64, Deleted)>,
     /// The [flushes](super::ShardInput::FlushDeadLetters) that have ended, by request.
     pub flushed: Vec<(u64, Flushed)>,
-    /// Number of at-most-once dead letters that a purge or a deletion has removed on their way, by queue.
+    /// Number of pending at-most-once dead letters lost to a purge or deletion, by queue.
     pub removed_dead_letters: Vec<(QueueId, u64)>,
     /// Number of [marks](super::ShardInput::Mark) whose earlier commands are committed.
     pub marks: usize,
-    /// The queues of messages that were damaged in the log, once for each message. The queues have
-    /// removed them.
+    /// One entry per corrupt message, naming the queue that dropped it.
     pub damaged: Vec<QueueId>,
-    /// Number of copies that the queues of subscribers have rejected, by queue.
+    /// Number of message copies that subscriber queues rejected, by queue.
     pub dropped_copies: BTreeMap<QueueId, u64>,
-    /// Number of dead letters without a dead-letter exchange, by queue. They have exceeded the delivery limit, or still waited
-    /// when the queue lost this exchange.
+    /// Number of messages dropped for lack of a dead-letter exchange, by queue. They either exceeded the delivery limit
+    /// or were still pending when the queue lost its exchange.
     pub dropped_dead_letters: BTreeMap<QueueId, u64>,
 }
 

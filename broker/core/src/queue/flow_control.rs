@@ -1,19 +1,19 @@
-//! Flow control: publishers wait while they outrun the consumers of a queue.
+//! Flow control: slows publishers down while they outpace a queue's consumers.
 //!
-//! Otherwise each message waits longer than the one before, although consumers take messages as fast as they can. This
-//! concerns only queues whose consumers are fast, and would need at most a second for the backlog. All other queues are
-//! buffers, and slow no publisher.
+//! Without it, latency keeps growing even though the consumers run at full speed. It applies only to queues whose
+//! consumers are fast and could clear the backlog within a second. Any other queue acts as a buffer and never slows its
+//! publishers.
 
 use super::Queue;
 
 /// Interval in which completed messages are counted, in milliseconds.
 const INTERVAL_MILLIS: u64 = 100;
 
-/// Messages per second from which consumers are fast. Such consumers do little besides receiving, so they get more
-/// messages if publishers leave them the CPU.
+/// Rate in messages per second at which consumers count as fast. Such consumers do little but receive, so their
+/// throughput rises when publishers leave them more CPU.
 const FAST: u64 = 50_000;
 
-/// Number of ready messages below which publishers do not wait. Consumers need some during the pause of a publisher.
+/// Minimum backlog for flow control. Consumers need some messages to work on while publishers are paused.
 const BACKLOG: u64 = 10_000;
 
 /// The rate at which consumers complete messages: acknowledge them, reject them without requeue, or take them with
@@ -29,7 +29,7 @@ pub(super) struct CompletionRate {
 }
 
 impl CompletionRate {
-    /// Updates the rate. `completed`: the number of messages since the process started.
+    /// Updates the rate. `completed` is the running total since the process started.
     pub(super) fn update(&mut self, completed: u64, now_ms: u64) {
         let elapsed = now_ms.saturating_sub(self.since_ms);
         if elapsed < INTERVAL_MILLIS {
@@ -41,15 +41,15 @@ impl CompletionRate {
         self.before = completed;
     }
 
-    /// Returns the lower rate of two intervals. Slow consumers that acknowledge many messages at once are fast in one
-    /// interval only.
+    /// Returns the lower of the last two intervals' rates, because a slow consumer that acknowledges in bulk looks fast
+    /// for a single interval.
     pub(super) fn per_second(&self) -> u64 {
         self.per_second[0].min(self.per_second[1])
     }
 }
 
 impl Queue {
-    /// Returns whether publishers have to wait for the consumers.
+    /// Returns whether the queue's publishers should be slowed down.
     pub(super) fn is_outrun(&self) -> bool {
         let ready = self.store.ready();
         if ready < BACKLOG || !self.is_stalled() {

@@ -1,7 +1,7 @@
-//! The property `timestamp` of a queue's oldest message, for alerts on the age of a backlog.
+//! Finds the `timestamp` property of a queue's oldest message, for alerts on backlog age.
 //!
-//! Publishes and deliveries do not record it. The shard reads the header of the oldest message when statistics ask for it,
-//! and caches the result while this message stays the oldest.
+//! To keep publishes and deliveries cheap, the shard reads the header only when statistics are requested. It caches the
+//! result for as long as that message remains the oldest.
 
 use alloc::vec::Vec;
 
@@ -26,9 +26,10 @@ pub(super) struct HeadTimestamp {
 }
 
 impl Shard {
-    /// Sets [`QueueStatistics::head_timestamp`]. With priorities, it is the lowest timestamp of their oldest messages.
+    /// Fills in [`QueueStatistics::head_timestamp`]. For a priority queue, this is the earliest timestamp among the
+    /// oldest messages of each priority.
     ///
-    /// The call waits for the disk at most [`HEAD_READ_WAITS`] times.
+    /// Blocks on the disk at most [`HEAD_READ_WAITS`] times.
     pub fn add_head_timestamps(
         &mut self,
         statistics: &mut [QueueStatistics],
@@ -63,14 +64,14 @@ impl Shard {
     }
 }
 
-/// The reads of one request.
+/// Reads message headers for one statistics request.
 struct HeadReader<'a> {
     message_cache: &'a mut MessageCache,
     bodies: &'a mut dyn BodyReader,
     waits_left: u32,
 }
 
-/// The error if a request has used up its [`HEAD_READ_WAITS`].
+/// The request has used up its [`HEAD_READ_WAITS`].
 struct NoWaitLeft;
 
 impl HeadReader<'_> {

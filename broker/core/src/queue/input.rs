@@ -25,7 +25,8 @@ pub struct Receipt {
     pub len: u64,
     /// Index of the first publish in the batch.
     pub index: u32,
-    /// If set, a deleted queue refuses the publishes. Otherwise they are confirmed, as if the deletion had followed them.
+    /// If set, publishes to a deleted queue are rejected. Otherwise they are confirmed, as if they had arrived just
+    /// before the deletion.
     pub needs_queue: bool,
 }
 
@@ -34,11 +35,11 @@ pub struct Receipt {
 pub struct DeleteConditions {
     /// The queue has no consumers.
     pub unused: bool,
-    /// The queue has no messages that are ready, are in a retry delay, or wait as dead letters. Like in RabbitMQ,
-    /// unacknowledged messages of classic queues do not count.
+    /// The queue has no ready messages, delayed retries or pending dead letters. As in RabbitMQ, unacknowledged
+    /// messages don't count in classic queues.
     pub empty: bool,
-    /// The queue has no messages at all, including unacknowledged ones and dead letters. It then refuses the publishes that
-    /// are still on their way to it.
+    /// The queue has no messages at all, including unacknowledged ones and dead letters. Publishes still in flight to
+    /// it are rejected after the deletion.
     pub no_messages: bool,
     /// The queue has not been used since [`ShardOutput::unused`] reported it.
     pub still_unused: bool,
@@ -54,9 +55,9 @@ pub struct PublishBatch {
     pub logged: bool,
     /// Concatenated publish commands, see [`crate::command`].
     pub commands: Bytes,
-    /// The messages of the links in `commands`, in order.
+    /// The shared messages that the links in `commands` refer to, in order.
     pub linked: Vec<SharedMessage>,
-    /// Estimated memory that the queues will need for those messages that have several of them, in bytes.
+    /// Estimated bytes of queue memory needed for the messages that go to several queues.
     pub queue_bytes: usize,
     /// Number of commands.
     pub count: u32,
@@ -67,7 +68,8 @@ pub struct PublishBatch {
 }
 
 impl PublishBatch {
-    /// Returns true if the queue belongs to a subscriber. It can neither reject a publish nor slow the publisher down.
+    /// Returns true if `queue` belongs to a subscriber, and so can neither reject a publish nor slow the publisher
+    /// down.
     pub fn is_copy(&self, queue: QueueId) -> bool {
         self.copies.binary_search(&queue).is_ok()
     }
@@ -80,7 +82,7 @@ impl PublishBatch {
         })
     }
 
-    /// Returns the bytes of the commands and of their linked messages, and those that their queues will need.
+    /// Returns the batch's memory cost in bytes: its commands, linked messages and `queue_bytes`.
     pub fn size(&self) -> usize {
         let linked: usize = self.linked.iter().map(SharedMessage::size).sum();
         self.commands.len() + linked + self.queue_bytes
@@ -88,33 +90,34 @@ impl PublishBatch {
 
     /// Returns the target queues of the first message.
     pub fn first_queues(&self) -> impl Iterator<Item = QueueId> {
-        // A session of this process encoded the batch, so decoding does not fail.
+        // The batch was encoded by this process, so decoding cannot fail.
         let first = Publish::decode(&self.commands).ok();
         first.into_iter().flat_map(|publish| publish.queues())
     }
 }
 
-/// A request of a consumer or channel that can claim its messages after a reconnect. Its queue is logged and not a stream.
+/// A request from a consumer or channel that can resume after a reconnect. The queue must be logged and not a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClaimantRequest {
     /// The queue.
     pub queue: QueueId,
     /// The consumer, or the channel that holds the messages.
     pub holder: ConsumerKey,
-    /// The token for later claims of this holder's messages.
+    /// The token with which this holder can resume later.
     pub token: ClaimToken,
-    /// Messages of an earlier connection. The shard answers with [`Event::Claimed`], unless it refuses the consumer.
+    /// Deliveries to resume from an earlier connection. The shard replies with [`Event::Claimed`], unless it refuses
+    /// the consumer.
     pub claim: Option<Claim>,
-    /// The step after the claim.
+    /// What to do after resuming.
     pub action: ClaimantAction,
 }
 
-/// The messages that a client has received on an earlier connection, and still holds.
+/// A resume request: the messages that a client received on an earlier connection and still holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Claim {
-    /// The token of their holder.
+    /// The token that the client held the messages under.
     pub token: ClaimToken,
-    /// Their sequence numbers.
+    /// The messages' sequence numbers.
     pub sequences: Vec<u64>,
 }
 
@@ -125,24 +128,23 @@ pub enum ClaimantAction {
     Subscribe(Subscription),
     /// Like [`ShardInput::Get`] with an acknowledgement.
     Get,
-    /// The channel only holds the claimed messages.
+    /// Only hold the resumed messages, without consuming more.
     Hold,
 }
 
 /// An input of a shard, from a session, the topology or the dead-letter router.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ShardInput {
-    /// Requests [`ShardOutput::marks`] when all commands of earlier inputs are committed.
+    /// Increments [`ShardOutput::marks`] once the commands of all earlier inputs are committed.
     Mark,
     /// Enqueues messages.
     Publish(PublishBatch),
-    /// Forgets the numbers of publishers after the deletion of their virtual host.
+    /// Forgets the publish numbers of a deleted virtual host's publishers.
     ForgetPublishers {
         /// Name of the virtual host.
         vhost: Arc<str>,
     },
-    /// Settles deliveries. Messages that `holder` does not hold any more are skipped, because they
-    /// may be with another consumer by now.
+    /// Settles deliveries. Skips messages that `holder` no longer holds, since another consumer may have them by now.
     Settle {
         /// Source queue of the deliveries.
         queue: QueueId,
@@ -242,14 +244,14 @@ pub enum ShardInput {
         /// The new settings.
         settings: QueueSettings,
     },
-    /// Waits until the present dead letters of a queue have reached their next queues, or have
-    /// [stalled](crate::limits::DEAD_LETTER_STALL_MILLIS). Then `request` appears in [`ShardOutput::flushed`].
+    /// Waits until the queue's current dead letters have reached their target queues or
+    /// [stalled](crate::limits::DEAD_LETTER_STALL_MILLIS), then reports `request` in [`ShardOutput::flushed`].
     FlushDeadLetters {
         /// The queue.
         queue: QueueId,
         /// Identifies the result.
         request: u64,
-        /// The longest wait. `None`: as long as dead letters keep leaving.
+        /// Maximum time to wait. With `None`, waits for as long as the dead letters make progress.
         timeout_ms: Option<u64>,
     },
     /// Deletes a queue. The result appears in [`ShardOutput::deleted`] under `request`.
@@ -268,40 +270,40 @@ pub enum ShardInput {
         /// The queue to detach from, or `None` for all queues of the shard.
         queue: Option<QueueId>,
     },
-    /// Like [`Self::Detach`], for a connection that has failed. The messages of its claimants wait for their claims.
+    /// Like [`Self::Detach`], for a failed connection. Its claimants keep their messages so that they can resume.
     Disconnect {
         /// The connection.
         connection: ConnectionId,
         /// The queue to detach from, or `None` for all queues of the shard.
         queue: Option<QueueId>,
     },
-    /// Like [`Self::Detach`], for a client of the node itself. Its messages return without a failed delivery.
+    /// Like [`Self::Detach`], for a client inside the node. The requeued messages don't count as failed deliveries.
     DetachInternal {
         /// The connection.
         connection: ConnectionId,
         /// The queue to detach from, or `None` for all queues of the shard.
         queue: Option<QueueId>,
     },
-    /// Serves a client that can claim its messages.
+    /// Handles a request from a client that can resume.
     Claimant(Box<ClaimantRequest>),
     /// Requests [`Event::Synced`] when all commands of earlier inputs are committed.
     Sync {
         /// The requesting connection.
         connection: ConnectionId,
     },
-    /// Lets claimants get further messages. The shard gives this input to itself, behind the command with this bound.
+    /// Extends the resume window. The shard queues this input for itself, to run once the new bound is committed.
     ExtendClaimWindow {
         /// The queue.
         queue: QueueId,
-        /// Claimants may get the messages with smaller sequence numbers.
+        /// Exclusive upper bound on the sequence numbers that claimants may receive.
         below: u64,
     },
 }
 
-/// Common property of the publishes in a batch.
+/// How a batch's publishes relate to the message log.
 ///
-/// Publishes to logged and to transient queues never share a batch. Otherwise transient queues
-/// would wait for the log, or publishes would overtake earlier ones.
+/// Publishes to logged and transient queues never share a batch. Otherwise transient queues would wait for the log, or
+/// publishes would overtake earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BatchKind {
     /// The publishes are logged.

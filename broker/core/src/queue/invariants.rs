@@ -14,10 +14,10 @@ use super::store::{Amount, Census};
 use super::{Queue, Shard};
 
 impl Shard {
-    /// Recounts all queues. For tests.
+    /// Recounts all queues and checks their totals. For tests.
     ///
     /// # Panics
-    /// A total or an index disagrees with the messages that it describes.
+    /// Panics if a total or an index disagrees with the messages it describes.
     pub fn assert_invariants(&self) {
         let mut memory_use = MemoryUse::default();
         let mut dead_letter_bytes = 0;

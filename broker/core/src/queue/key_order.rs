@@ -1,23 +1,25 @@
-//! Order for each key with many consumers (argument `x-ordering-key`).
+//! Preserves per-key message order across competing consumers (argument `x-ordering-key`).
 //!
-//! A message makes its key *busy* from its turn until it has left the queue. Later messages with this key wait behind it in
-//! the state [`State::BehindKey`]:
+//! Messages start in the *line*, the queue's ordinary backlog. When a message reaches the front, its key becomes *busy*
+//! until the message has left the queue. Later messages with that key are parked in [`State::BehindKey`], and the first
+//! of them becomes *due* when the key is released:
 //!
 //! ```text
 //! line        a1  b1  a2  a3  c1        consumers hold a1, b1 and c1
 //! behind a            a2  a3            a2 is due when a1 is settled
 //! ```
 //!
-//! A message leaves the line once, so a delivery costs the same with any backlog. It needs more memory behind its key than
-//! in line. During a memory alarm, the queues of a shard therefore stop looking for free keys when they have
-//! [`KEY_ENTRIES_DURING_ALARM`] busy keys and messages behind them. Busy keys need much more, so they have a
-//! [limit](super::Shard::set_key_memory) at all times.
+//! Each message leaves the line only once, so the cost of a delivery doesn't depend on the backlog. Parked messages
+//! need more memory than those in line, so during a memory alarm a shard stops looking for free keys once it has
+//! [`KEY_ENTRIES_DURING_ALARM`] busy keys and parked messages. Busy keys are far more expensive, so they are
+//! [limited](super::Shard::set_key_memory) at all times.
 //!
-//! The log does not contain this state. After a restart, all messages are in line again, including dead letters that the router
-//! had not settled. A dead letter therefore keeps its key busy, so that the log has the settlements of a key in their order.
+//! None of this state is logged. After a restart all messages are back in line, including dead letters that the router
+//! had not settled. A dead letter therefore keeps its key busy, so that each key's settlements reach the log in order.
 //!
-//! A policy can change the ordering key of a queue in use. The queue does not know the new keys of the messages that consumers
-//! hold then. It therefore puts all other messages back in line, and delivers none until those are settled or in line, too.
+//! A policy can change the ordering key of a queue that is in use. The queue doesn't know the new keys of the messages
+//! that consumers already hold, so it puts all other messages back in line and pauses until the held ones are settled
+//! or requeued.
 
 use alloc::boxed::Box;
 use alloc::collections::btree_map::Entry;
@@ -39,33 +41,34 @@ use crate::spare_capacity::SpareCapacity;
 /// The busy keys of a queue.
 #[derive(Debug, Default)]
 pub(super) struct KeyOrder {
-    /// By hash. Two keys with the same hash wait for each other, which breaks no order.
+    /// Busy keys by hash. Colliding keys wait for each other, which is harmless for ordering.
     busy: BTreeMap<u64, BusyKey>,
-    /// The keys by the position of the message that makes them busy.
+    /// Key hashes, by the position of the message that keeps the key busy.
     by_position: BTreeMap<u64, u64>,
-    /// Positions of those messages that no client holds, and of returned messages without a key.
+    /// Messages to deliver ahead of the line: undelivered ones that own their key, and requeued ones without a key.
     due: BTreeSet<u64>,
-    /// The first position behind each key, with the key.
+    /// `(position, key hash)` of the first message parked behind each key.
     fronts: BTreeSet<(u64, u64)>,
-    /// Messages behind keys, without those that are due.
+    /// Number of parked messages, excluding due ones.
     behind: u64,
-    /// Set if the queue has looked at [`SCANNED_AT_ONCE`] messages in one dispatch.
+    /// Set if the last dispatch stopped early after scanning [`SCANNED_AT_ONCE`] messages.
     pub(super) has_more: bool,
     /// Limit of [`Self::entries`]. `None` without a [memory alarm](super::Shard::set_memory_alarm).
     max_entries: Option<u64>,
     /// Limit of [`Self::key_bytes`].
     max_bytes: Option<u64>,
-    /// Set while messages that were delivered before this ordering key applied are with a client or in a retry delay.
+    /// Set while messages delivered before this ordering key took effect are still unacknowledged or in a retry delay.
     awaits_earlier_deliveries: bool,
-    /// The position of the first message of each key, from the first [claim](Queue::claim_key) until the wait for claims ends.
+    /// Position of the first message for each key. Built by the first [resume](Queue::claim_key), and dropped when the
+    /// queue stops waiting for lost claimants.
     pub(super) claimable: Option<BTreeMap<u64, u64>>,
 }
 
 #[derive(Debug, Default)]
 struct BusyKey {
-    /// The key for people. Empty until messages wait.
+    /// Human-readable key, for statistics. Empty until a message is parked behind it.
     name: Box<str>,
-    /// Positions, ascending.
+    /// Positions of the parked messages, ascending.
     behind: VecDeque<u64>,
 }
 
@@ -76,25 +79,25 @@ pub struct KeyStatistics {
     pub busy: u64,
     /// Messages that wait for an earlier message with their key.
     pub behind: u64,
-    /// The keys with the most waiting messages, at most three, with these numbers.
+    /// Up to three keys with the most waiting messages, and their counts.
     pub busiest: Vec<(Box<str>, u64)>,
 }
 
-/// Memory of a busy key in `busy`, `by_position` and `due`, whose nodes are two thirds full.
+/// Memory per busy key in `busy`, `by_position` and `due`, assuming B-tree nodes are two thirds full.
 const BUSY_KEY_BYTES: u64 = 128;
 
-/// Further memory of a key with messages behind it: its name, its list, and its entry in `fronts`.
+/// Additional memory for a key with parked messages: its name, its list and its entry in `fronts`.
 const AWAITED_KEY_BYTES: u64 = 192;
 
 /// Number of keys in [`KeyStatistics::busiest`].
 const BUSIEST: usize = 3;
 
-/// Messages that one dispatch or one `basic.get` puts behind keys. Other queues have their turn before the next ones.
+/// Maximum messages that one dispatch or `basic.get` parks before yielding to other queues.
 const SCANNED_AT_ONCE: usize = 2_000;
 
 impl KeyOrder {
-    /// Returns true if the message at `position` may be delivered, and makes its key busy. Otherwise adds the message behind
-    /// the key.
+    /// Returns true if the message at `position` may be delivered, and marks its key busy. Otherwise parks the message
+    /// behind its key.
     pub(super) fn admit(&mut self, position: u64, message: &Message, by: OrderingKey) -> bool {
         if self.due.remove(&position) {
             return true;
@@ -130,7 +133,7 @@ impl KeyOrder {
         self.due.remove(&position);
     }
 
-    /// Records that a message has left the queue. The next one with its key is due.
+    /// Records that a message has left the queue, making the next one with its key due.
     pub(super) fn finish(&mut self, position: u64) {
         self.due.remove(&position);
         let Some(hash) = self.by_position.remove(&position) else {
@@ -155,7 +158,7 @@ impl KeyOrder {
         Some(front)
     }
 
-    /// Forgets a due message that has left the queue in another way.
+    /// Forgets a due message that left the queue without being delivered.
     pub(super) fn forget_due(&mut self, position: u64) {
         if self.due.contains(&position) {
             self.finish(position);
@@ -191,24 +194,25 @@ impl KeyOrder {
         self.busy.len() as u64 + self.behind
     }
 
-    /// Sets the limit of [`Self::entries`]. `others`: the entries of the shard's other queues. `queues`: the number of its queues.
+    /// Sets the limit on [`Self::entries`], given the entries used by the shard's other queues and its number of
+    /// `queues`.
     pub(super) fn limit_entries(&mut self, has_memory_alarm: bool, others: u64, queues: u64) {
         let max = part_of_queue(KEY_ENTRIES_DURING_ALARM, others, queues);
         self.max_entries = has_memory_alarm.then_some(max.max(KEY_ENTRIES_OF_QUEUE));
     }
 
-    /// Sets the limit of [`Self::key_bytes`]. `of_shard`: the limit of the shard's ordered `queues` together. `others`: the
-    /// bytes of the other ones.
+    /// Sets the limit on [`Self::key_bytes`]. The shard's ordered `queues` share `of_shard` bytes, of which the other
+    /// queues use `others`.
     pub(super) fn limit_bytes(&mut self, of_shard: u64, others: u64, queues: u64) {
         self.max_bytes = Some(part_of_queue(of_shard, others, queues));
     }
 
-    /// Position of the next message to deliver before those in line.
+    /// Returns the position of the first due message. Due messages are delivered ahead of the line.
     pub(super) fn next_due(&self) -> Option<u64> {
         self.due.first().copied()
     }
 
-    /// Removes the oldest message that waits for its key, if it is older than `line`, and returns its position.
+    /// Takes the oldest parked or due message, if it is older than position `line`, and returns its position.
     fn take_older(&mut self, line: u64) -> Option<u64> {
         let front = self.fronts.first().copied();
         let due = self.next_due();
@@ -220,7 +224,7 @@ impl KeyOrder {
             .filter(|oldest| *oldest <= line)?;
         match front {
             Some((position, hash)) if position == oldest => self.take_front(hash),
-            // The caller removes or dead-letters a due message, which also handles its key.
+            // The caller will remove or dead-letter the due message, which also updates its key.
             _ => due,
         }
     }
@@ -243,9 +247,9 @@ impl KeyOrder {
     }
 }
 
-/// Returns the part of a shard's `limit` that one of its `queues` may use beside the `others`.
+/// Returns how much of a shard-wide `limit` one queue may use when the other queues use `others`.
 ///
-/// Each queue keeps an equal share, or the backlog of another one could stop its consumers.
+/// Every queue is guaranteed an equal share, so that one queue's backlog can't starve the consumers of another.
 fn part_of_queue(limit: u64, others: u64, queues: u64) -> u64 {
     limit.saturating_sub(others).max(limit / queues)
 }
@@ -255,7 +259,7 @@ impl Queue {
         self.features.as_mut()?.key_order.as_deref_mut()
     }
 
-    /// Forgets all keys after a change of the ordering key in the settings, and puts the messages behind them back in line.
+    /// Applies a new ordering key setting: forgets all keys and puts parked messages back in line.
     pub(super) fn change_ordering_key(&mut self) {
         let awaits_earlier_deliveries = self.has_unsettled_deliveries();
         let Some(features) = &mut self.features else {
@@ -264,7 +268,7 @@ impl Queue {
         if let Some(old) = features.key_order.take() {
             let behind = old.busy.into_values().flat_map(|key| key.behind);
             for position in old.due.into_iter().chain(behind) {
-                // The transition keeps a redelivered flag, and settles nothing.
+                // This transition keeps an existing redelivered flag and produces no settlement.
                 let to = Transition::Ready { redelivered: false };
                 let settlements = &mut SettlementLog::default();
                 self.store
@@ -279,7 +283,7 @@ impl Queue {
         }
     }
 
-    /// Resumes deliveries after a change of the ordering key, if all earlier ones have ended.
+    /// Restarts deliveries after an ordering key change, once all earlier deliveries are finished.
     pub(super) fn end_ordering_key_change(&mut self) {
         if self
             .key_order()
@@ -291,8 +295,8 @@ impl Queue {
         }
     }
 
-    /// Returns whether a message is with a client or in a retry delay. Dead letters do not count, because a full target would
-    /// then stop all keys.
+    /// Returns whether any message is with a client or in a retry delay. Dead letters don't count, or a full target
+    /// queue would block every key.
     fn has_unsettled_deliveries(&self) -> bool {
         let features = self.features.as_ref();
         self.consumers.held() > 0 || features.is_some_and(|features| features.returning.count() > 0)
@@ -305,7 +309,7 @@ impl Queue {
         order.is_none_or(|(order, by)| order.admit(delivery.position, &delivery.message, by))
     }
 
-    /// Records that the message at `position` no longer makes its key busy.
+    /// Releases the ordering key owned by the message at `position`.
     pub(super) fn finish_key(&mut self, position: u64) {
         if let Some(order) = self.key_order() {
             order.finish(position);
@@ -318,21 +322,21 @@ impl Queue {
         Some(order.statistics())
     }
 
-    /// Returns the state of a message that returns to the queue.
+    /// Returns the transition for a message that is being requeued.
     pub(super) fn returned(&mut self, position: u64, redelivered: bool) -> Transition {
         let Some(order) = self.key_order() else {
             return Transition::Ready { redelivered };
         };
         if order.awaits_earlier_deliveries {
-            // The message has not made its key busy, so it needs its turn in line.
+            // The message doesn't own its key, so it has to go through the line.
             return Transition::Ready { redelivered };
         }
-        // Back in line, the message would make the next dispatch scan all messages behind keys again.
+        // Make the message due. Putting it back in line would make the next dispatch rescan all parked messages.
         order.due.insert(position);
         Transition::BehindKey { redelivered }
     }
 
-    /// Puts a message that a dispatch has just taken behind its key.
+    /// Parks a message that was just taken for delivery but whose key is busy.
     pub(super) fn put_behind_key(
         &mut self,
         position: u64,
@@ -347,10 +351,12 @@ impl Queue {
             .transition(position, State::Held, behind, context.settlements);
     }
 
-    /// Makes the key of a message busy that a client claims after a restart. Returns false if the claim must fail.
+    /// Marks the key of a message busy when a client resumes it after a restart. Returns false if the message can't be
+    /// resumed.
     ///
-    /// Only the first message of a key can be claimed. Before a later one, an acknowledgement was lost in the restart. If that
-    /// earlier message is delivered again, the later one must follow it again.
+    /// Only the first message of each key can be resumed. A request for a later one means that an earlier
+    /// acknowledgement was lost in the restart. That earlier message will be redelivered, and the later one must follow
+    /// it again.
     pub(super) fn claim_key(
         &mut self,
         position: u64,
@@ -375,7 +381,7 @@ impl Queue {
         })
     }
 
-    /// Reads the messages that are held back for claims. Returns the position of the first one of each key.
+    /// Reads the held-back messages and returns the position of the first one for each key.
     fn first_positions(
         &self,
         by: OrderingKey,
@@ -391,7 +397,7 @@ impl Queue {
         let mut bytes = 0;
         let ready = self.store.peek(0).take(CLAIM_SCAN_MESSAGES);
         for found in ready.filter(|found| is_held_back(found.position)) {
-            // An unreadable message can have any key.
+            // An unreadable message could have any key, so nothing after it is known to be first.
             let Some(message) = context.source.message(found.body) else {
                 break;
             };
@@ -406,14 +412,14 @@ impl Queue {
         first
     }
 
-    /// Returns whether `basic.get` may take another message after it has put `scanned` messages behind keys.
+    /// Returns whether `basic.get` may try another message after skipping `scanned` of them.
     pub(super) fn may_get(&mut self, scanned: usize) -> bool {
         self.key_order().is_none_or(|order| {
             order.next_due().is_some() || scanned < SCANNED_AT_ONCE && order.may_scan()
         })
     }
 
-    /// Returns whether the dispatch has looked at enough messages.
+    /// Returns whether the dispatch should yield after skipping `scanned` messages, and records that more work remains.
     pub(super) fn ends_dispatch(&mut self, scanned: usize) -> bool {
         let Some(order) = self.key_order() else {
             return false;
@@ -461,7 +467,7 @@ impl Queue {
         }
     }
 
-    /// Acknowledges a message that `basic.get` has taken without acknowledgement.
+    /// Settles a message taken by a no-ack `basic.get`.
     pub(super) fn settle_get(&mut self, position: u64, context: &mut QueueContext<'_>) {
         let range = PositionRange {
             first: position,

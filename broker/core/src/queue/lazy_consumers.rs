@@ -1,4 +1,4 @@
-//! Keeps [`Consumers`] out of idle queues, where they would be half of the memory.
+//! Allocates [`Consumers`] on demand, because it would otherwise be half the memory of an idle queue.
 
 use alloc::boxed::Box;
 use core::ops::{Deref, DerefMut};
@@ -12,9 +12,10 @@ static NO_CONSUMERS: Consumers = Consumers::new();
 pub(super) struct LazyConsumers(Option<Box<Consumers>>);
 
 impl LazyConsumers {
-    /// Frees the memory if no client uses the queue.
+    /// Frees the allocation if no client is using the queue.
     ///
-    /// Call this method only between inputs, because it also resets the [room](Consumers::room) of the current dispatch.
+    /// Call this only between inputs, because it also resets the [delivery budget](Consumers::room) of the current
+    /// dispatch.
     pub(super) fn shrink(&mut self) {
         if self.is_empty() {
             self.0 = None;

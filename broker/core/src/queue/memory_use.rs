@@ -1,8 +1,8 @@
-//! The memory that the queues of a shard use or may still need, as totals that follow each change.
+//! Running totals of the memory that a shard's queues use or may still need.
 //!
-//! A waiting message needs 8 bytes, but more when a consumer takes, returns or rejects it. An alarm cannot stop this growth,
-//! because only consumers can end the alarm. The node therefore counts the growth from the time of the publish.
-//! The same reserve leaves room for a checkpoint, which copies the lists of all queues and streams.
+//! A waiting message needs 8 bytes, and more once a consumer takes, requeues or rejects it. An alarm can't stop that
+//! growth, because only consumers can clear the alarm, so the node reserves it at publish time. The same reserve covers
+//! checkpoints, which copy the index of every queue and stream.
 
 use super::shard::Shard;
 use super::{Queue, QueueKind};
@@ -19,7 +19,7 @@ const DEAD_LETTER_BYTES: u64 = 8;
 /// Bytes for a retry delay, with its copies in a checkpoint.
 const RETRY_DELAY_BYTES: u64 = 16;
 
-/// Copies of the index of a stream during a checkpoint. The buffer of a snapshot exists twice while it grows.
+/// Copies of a stream's index during a checkpoint. The snapshot buffer briefly exists twice when it grows.
 const STREAM_INDEX_COPIES: u64 = 2;
 
 /// The memory of one queue, or of all queues of a shard.
@@ -35,12 +35,12 @@ pub(super) struct MemoryUse {
     pub(super) key_bytes: u64,
     /// Queues with an ordering key.
     pub(super) ordered_queues: u64,
-    /// Claimants of failed connections.
+    /// Number of disconnected claimants.
     pub(super) disconnected: usize,
 }
 
 impl MemoryUse {
-    /// Replaces the part of a queue in this total.
+    /// Updates the total for one queue's change from `before` to `now`.
     #[inline]
     pub(super) fn replace(&mut self, before: Self, now: Self) {
         self.pageable_bytes = self.pageable_bytes - before.pageable_bytes + now.pageable_bytes;
@@ -53,7 +53,7 @@ impl MemoryUse {
 }
 
 impl Shard {
-    /// Returns the bytes by which consumers and checkpoints can still increase the memory of the messages.
+    /// Returns the bytes reserved for memory growth that consumers and checkpoints may still cause.
     pub fn backlog_reserve(&self) -> u64 {
         self.memory_use.backlog_reserve
     }
@@ -88,9 +88,10 @@ impl Queue {
         messages.ready * growth + delivered * (growth - OPEN_SLOT_BYTES)
     }
 
-    /// Returns the bytes by which the memory of a ready message can grow.
+    /// Returns how many more bytes a ready message may come to need.
     ///
-    /// Only the kind of the queue matters, because a policy can add dead letters or retry delays after the publish.
+    /// This depends only on the queue type, because a policy can enable dead-lettering or retry delays after the
+    /// publish.
     fn growth_of_message(&self) -> u64 {
         if self.settings.kind == QueueKind::Quorum {
             // A message waits for a retry or for the dead-letter router, but never for both.

@@ -23,10 +23,10 @@ pub(super) struct MessageCache {
 }
 
 impl MessageCache {
-    /// Adds a batch, even if it exceeds the limit. [`Self::trim`] removes it.
+    /// Adds a batch without enforcing the size limit. Call [`Self::trim`] afterwards.
     pub(super) fn push(&mut self, at: Location, commands: Bytes) {
         self.bytes += commands.len() + BATCH_OVERHEAD;
-        // Another shard may have stored a linked message before the last batch of this one.
+        // A linked message can be out of order, because another shard may have written it earlier.
         let index = match self.batches.back() {
             Some((last, _)) if at < *last => self.batches.partition_point(|(batch, _)| *batch < at),
             _ => self.batches.len(),

@@ -1,29 +1,31 @@
-//! A queue: its messages, consumers and settings.
+//! Queues: their messages, consumers and settings.
+//!
+//! A [`Shard`] owns a set of queues and is the entry point. It turns each [`ShardInput`] into events for connections
+//! and commands for the message log ("the log" in this module). A *logged* message is stored in that log and survives a
+//! restart; a *transient* one is not.
 //!
 //! # Positions and sequence numbers
 //!
-//! Each message gets a *position* when it is enqueued and keeps it. Requeued messages return to
-//! their position, as in RabbitMQ. The top byte of a position is the priority of the message, so
-//! that higher priorities come first.
+//! Each message gets a fixed *position* when it is enqueued. Requeued messages return to their position, as in
+//! RabbitMQ. The top byte of a position is the message's priority.
 //!
-//! Logged messages also have a *sequence number*, which is the same on all replicas. Settlements in
-//! the log refer to it. Transient messages have no sequence number.
+//! Logged messages also have a *sequence number*, which is the same on all replicas. Settlements in the log refer to
+//! messages by this number.
 //!
-//! # The log
+//! # Replay
 //!
-//! The leader decides when messages expire, are dropped or are dead-lettered, and logs the result
-//! as settlements. A replay therefore needs no clock and no rules. It restores publish times,
-//! delivery counts and deduplication keys. Duplicates are the exception: a replay drops them again,
-//! because the log determines them.
+//! The leader decides when messages expire, are dropped or are dead-lettered, and logs the results as settlements. A
+//! replay therefore needs neither a clock nor those rules. It restores publish times, delivery counts and deduplication
+//! keys. Duplicates are the exception: they can be derived from the log, so a replay drops them again.
 //!
-//! Publishers learn that a message was rejected when the rejection is committed.
+//! Publishers are told about a rejected message only once the rejection is committed.
 
 // The shard, which owns queues, with its inputs and outputs.
 mod event;
 mod input;
 mod shard;
 
-// The arrival of messages.
+// Publishing.
 mod admission;
 mod deduplication;
 mod flow_control;
@@ -59,7 +61,7 @@ mod dead_letter_flush;
 mod expiry;
 mod waiting_dead_letters;
 
-// Optional features: claims after a reconnect, ordering keys and streams.
+// Optional features: resuming after a reconnect, ordering keys and streams.
 mod claim_window;
 mod claimants;
 mod claims;
@@ -69,7 +71,7 @@ mod ordering_key;
 mod stream;
 mod stream_dispatch;
 
-// The log.
+// Logging, replay and compaction.
 mod compaction;
 mod outbox;
 mod replay;
@@ -152,7 +154,7 @@ pub enum Settlement {
     Reject,
     /// The message was rejected with requeue. It returns to its position, flagged as redelivered.
     Requeue,
-    /// Like [`Self::Requeue`], but it counts towards a delivery limit that an argument or policy has set, as `basic.nack` does
+    /// Like [`Self::Requeue`], but counts towards a delivery limit set by an argument or policy, as `basic.nack` does
     /// before RabbitMQ 4.3. The default limit doesn't apply, because RabbitMQ 3.13 has none.
     Nack,
     /// The consumer sent `basic.reject`, or its channel or connection closed. Like [`Self::Requeue`], but a quorum queue
@@ -172,7 +174,7 @@ pub struct PositionRange {
 }
 
 impl PositionRange {
-    /// Returns the positions behind `last`, which is one of this range.
+    /// Returns the rest of the range after `last`, which must lie within it.
     fn after(self, last: u64) -> Option<Self> {
         let end = self.first.saturating_add(self.len);
         let first = last + 1;
@@ -190,13 +192,14 @@ pub struct Delivery {
     pub queue: QueueId,
     /// Position in the source queue, which settlements refer to.
     pub position: u64,
-    /// Marks a message that this queue has delivered before. Clients get [`Self::is_redelivered`].
+    /// Whether this queue has delivered the message before. For the flag that clients see, use
+    /// [`Self::is_redelivered`].
     pub redelivered: bool,
     /// Number of failed deliveries (header `x-delivery-count`), if the queue counts them.
     pub delivery_count: u32,
     /// Offset in the stream (header `x-stream-offset`).
     pub offset: Option<u64>,
-    /// Sequence number of a message that its receiver can claim.
+    /// Sequence number with which the receiver can resume this delivery after a reconnect, if it supports that.
     pub sequence: Option<u64>,
     /// The message.
     pub message: Message,
@@ -209,7 +212,7 @@ impl Delivery {
         self.redelivered || self.message.extensions().is_redelivered()
     }
 
-    /// Returns the payload of the content header for the client. It contains the delivery count and the offset.
+    /// Returns the content header payload to send to the client, with the delivery count and stream offset added.
     #[inline]
     pub fn header(&self) -> Cow<'_, [u8]> {
         let header = self.message.header();
@@ -230,18 +233,18 @@ struct Queue {
     features: Option<Box<FeatureState>>,
     /// Set for streams, whose `store` stays empty.
     stream: Option<Box<Stream>>,
-    /// Set if the queue has had a claimant in this epoch, or waits for one of an earlier epoch.
+    /// Set once a resumable client has used the queue in this epoch, or while one from an earlier epoch may return.
     claimants: Option<Box<Claimants>>,
     has_had_consumer: bool,
     /// Set when an attach command has been logged in this epoch.
     attached: bool,
-    /// Settings changes that are not committed yet.
+    /// Number of settings changes that are not committed yet.
     configuring: u16,
-    /// Deadline that is registered in the shard.
+    /// This queue's entry in the shard's `deadlines`.
     deadline: Option<u64>,
     /// Set while the shard applies a publish batch to this queue.
     in_batch: bool,
-    /// This queue's part of the shard's total.
+    /// What this queue currently contributes to the shard's memory totals.
     memory_use: MemoryUse,
     activity: Activity,
     read_ahead: ReadAhead,
@@ -286,14 +289,14 @@ impl Queue {
         }
         let changes_ordering_key = settings.ordering_key != self.settings.ordering_key;
         self.settings = settings.into();
-        // As in RabbitMQ, a change of any policy key restarts the expiry time.
+        // As in RabbitMQ, changing any policy key restarts the queue's expiry timer.
         self.record_use(now_ms);
         if changes_ordering_key {
             self.change_ordering_key();
         }
     }
 
-    /// Restarts the expiry time after a consume, get or declare.
+    /// Restarts the queue's expiry timer (`x-expires`) after a consume, get or declare.
     fn record_use(&mut self, now_ms: u64) {
         if let Some(features) = &mut self.features {
             features.record_use(now_ms);
@@ -332,15 +335,15 @@ impl Queue {
         .min()
     }
 
-    /// Returns true if a client keeps the queue from expiring. As in RabbitMQ, an unacknowledged message does so only in a
-    /// quorum queue. A sidecar counts for as long as the queue waits for its return.
+    /// Returns true if a client keeps the queue from expiring. As in RabbitMQ, unacknowledged messages count only in
+    /// quorum queues. A disconnected sidecar counts for as long as it may still resume.
     fn has_clients(&self) -> bool {
         self.consumers.consumer_count() > 0
             || self.absent_claimants() > 0
             || self.settings.kind == QueueKind::Quorum && self.consumers.held() > 0
     }
 
-    /// Reports an unused queue whose expiry time is over.
+    /// Reports the queue as unused if it has no clients and its expiry timer has run out.
     fn expire(&mut self, context: &mut QueueContext<'_>) {
         let unused = !self.has_clients();
         if let Some(features) = &mut self.features
@@ -353,7 +356,7 @@ impl Queue {
         }
     }
 
-    /// Expires messages and delivers ready ones to consumers in turn.
+    /// Brings the queue up to date after an input: delivers ready messages, then applies TTLs and the length limit.
     fn dispatch(&mut self, context: &mut QueueContext<'_>) {
         if let Some(mut stream) = self.stream.take() {
             self.dispatch_stream(&mut stream, context);
@@ -364,21 +367,28 @@ impl Queue {
             self.deliver_ready(context);
             return;
         }
+        // Put returning messages back first, so that later messages don't overtake them.
         self.requeue_unassigned(context);
+        // Assign before anything expires: a consumer that had free prefetch in time is owed the message.
         self.assign_if_due(context);
         self.end_retry_delays(context);
+        // A message in a retry delay holds up an ordering key change, so check only after ending the delays.
         self.end_ordering_key_change();
         self.resume_dead_letters(context);
         if self.settings.kind == QueueKind::Delayed {
             return self.route_due_messages(context);
         }
+        // Delivery stops at an expired message. Remove it and carry on with the ones after it.
         while self.deliver_ready(context) == StopReason::Expired
             && self.expire_heads(false, context)
         {}
+        // RabbitMQ would already have delivered to any consumer with free prefetch. Assign those messages now, so that
+        // the TTL and the length limit below can't drop them.
         self.assign_before_drops(context);
-        // The steps above offered these messages to all free consumers, so messages with a TTL of 0
-        // can expire too.
+        // Every free consumer has now been offered these messages, so those with a TTL of 0 can expire too.
         self.expire_heads(true, context);
+        // The length limit comes last, so that delivered and expired messages don't count towards it. Dropping the head
+        // can expose more expired messages.
         if self.enforce_length(context) {
             self.expire_heads(true, context);
         }
@@ -398,7 +408,7 @@ impl Queue {
                         self.put_behind_key(message.position, redelivered, context)
                     }
                 }
-                // The session returns the credit of messages that it has sent.
+                // Sessions return credit only for messages they send, so return the credit for a skipped message here.
                 self.consumers.grant(message.consumer, 1, 0);
             }
             if self.ends_dispatch(scanned) {
@@ -410,8 +420,11 @@ impl Queue {
         }
     }
 
-    /// Delivers ready messages while a consumer can take one. Adds those to `skipped` that it cannot get. They still count for
-    /// their consumers.
+    /// Runs one delivery pass: assigned messages first, then those whose ordering key has become free, then the
+    /// backlog.
+    ///
+    /// Messages that turn out to be undeliverable go into `skipped`. They stay charged to their consumers until the
+    /// caller deals with them.
     fn deliver_until(
         &mut self,
         skipped: &mut Vec<SkippedMessage>,
@@ -477,12 +490,12 @@ impl Queue {
         stop
     }
 
-    /// Returns whether the queue delivers no ready message now.
+    /// Returns whether delivery of ready messages is suspended.
     fn is_stopped(&self) -> bool {
         self.settings.paused || self.awaits_claims()
     }
 
-    /// Removes a message that was damaged in the log, unless its delivery has removed it.
+    /// Removes a corrupt message, unless a no-ack delivery has already removed it, and reports the corruption.
     fn remove_damaged(&mut self, position: u64, context: &mut QueueContext<'_>) {
         let range = PositionRange {
             first: position,
@@ -498,7 +511,7 @@ impl Queue {
         context.out.damaged.push(self.id);
     }
 
-    /// Returns the first ready message for `basic.get`. A connection that `is_drained` gets none.
+    /// Takes the first ready message for `basic.get`. Returns `None` if the connection `is_drained`.
     fn get(
         &mut self,
         holder: ConsumerKey,
@@ -507,16 +520,17 @@ impl Queue {
         context: &mut QueueContext<'_>,
     ) -> Option<Delivery> {
         self.record_use(context.now_ms);
-        // The times in a delayed queue are due times, which the code below would mistake for expiry times.
+        // A delayed queue stores due times, which the code below would mistake for expiry times.
         if self.settings.kind == QueueKind::Delayed {
             return None;
         }
         if self.features.is_some() {
-            // A request that has waited for memory is repeated before the deadline of the queue.
+            // A get that was waiting for memory is retried before the queue's own deadline runs, so catch up here.
             self.assign_if_due(context);
             self.expire_heads(true, context);
         }
-        // A claimant ends when it holds no message, which also happens between the steps of this search.
+        // A claimant is removed as soon as it holds no messages, which can happen partway through the search below.
+        // Hold a placeholder to keep it alive.
         let is_claimant = self.consumers.is_claimant(holder);
         let timeout = self.settings.consumer_timeout;
         let now_ms = context.now_ms;
@@ -543,8 +557,8 @@ impl Queue {
             && is_claimant
             && let Some(sequence) = self.store.sequence_of(delivery.position)
         {
-            // A client waits for this answer, so it is not held up for the window. The window is ahead of it, unless other
-            // consumers have just taken many messages.
+            // The client is waiting for this reply, so don't wait for the resume window to be committed. The window
+            // normally covers the message already, unless other consumers have just taken a large number.
             claimants.window.want(sequence);
             delivery.sequence = Some(sequence);
         }
@@ -554,8 +568,8 @@ impl Queue {
         got
     }
 
-    /// Takes the next message for `basic.get`. Returns false if there is none, and true without a
-    /// message if the next one was damaged in the log.
+    /// Takes the next message for `basic.get` and stores it in `got`. Returns false if there is none. Returns true but
+    /// leaves `got` empty if the message was corrupt or has to wait for its ordering key.
     fn take_next(
         &mut self,
         holder: ConsumerKey,
@@ -565,7 +579,7 @@ impl Queue {
     ) -> bool {
         let timeout = self.settings.consumer_timeout;
         let now_ms = context.now_ms;
-        // A message without acknowledgement must not overtake others with its key, either.
+        // Even a no-ack get must respect the ordering key, so hold the message until its key has been checked.
         let has_order = self.settings.ordering_key.is_some();
         let token = if !no_ack || has_order {
             Some(self.consumers.record_get(holder, timeout, now_ms))
@@ -598,7 +612,7 @@ impl Queue {
             return true;
         }
         if let (None, Some(token)) = (&got, token) {
-            // The head must be dead-lettered first, so the queue has no message to return.
+            // No message was available, for example because the head must be dead-lettered first.
             self.consumers.release(token);
         }
         if let Some(delivery) = got
@@ -618,7 +632,7 @@ impl Queue {
         got.is_some()
     }
 
-    /// Removes a damaged message if no client holds it.
+    /// Removes a corrupt message if it is in the ready state.
     fn remove_ready(&mut self, sequence: u64, context: &mut QueueContext<'_>) {
         let removed = self.store.position_of(sequence).and_then(|position| {
             let from = State::Ready;
@@ -648,7 +662,7 @@ impl Queue {
         self.settings.auto_delete && self.has_had_consumer && self.consumers.consumer_count() == 0
     }
 
-    /// Returns true if the queue has reported its expiry and has not been used since.
+    /// Returns true if the queue was reported as expired and has not been used since.
     fn has_expired(&self) -> bool {
         self.consumers.consumer_count() == 0
             && self
@@ -667,9 +681,10 @@ impl Queue {
         }
     }
 
-    /// Restores delays after a replay, and releases its memory.
+    /// Finishes a replay: restarts the delays and frees the state that only the replay needed.
     fn end_replay(&mut self) {
-        // A claimant can hold a message whose last retry delay is in the log, so all messages must still be ready here.
+        // Hold back before restoring delays, while all messages are still ready: a claimant may hold a message whose
+        // last retry delay is still in the log.
         self.hold_back_for_claims();
         self.restore_delays();
         if let Some(features) = &mut self.features {

@@ -1,15 +1,16 @@
-//! Values under small numbers that the table assigns.
+//! A slab that assigns small integer keys to its values.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-/// Numbers whose lookup is an index. Each delivery and settlement looks up its consumer several times.
+/// Numbers below this are looked up by array index, because each delivery and settlement looks up its consumer several
+/// times.
 const LOW_NUMBERS: u32 = 128;
 
 /// Values by number. A value keeps its number until it is removed, and a new one gets the lowest unused number.
 ///
-/// The memory follows the number of values, also if only the value with the highest number remains.
+/// Memory use is proportional to the number of values, even if only the highest-numbered one remains.
 #[derive(Debug)]
 pub(super) struct NumberTable<T> {
     /// Values with numbers below [`LOW_NUMBERS`]. The last element is not `None`.

@@ -1,7 +1,7 @@
-//! The ordering key of a message, and the equality of keys.
+//! Extracts and compares the ordering keys of messages.
 //!
-//! Client libraries encode the same id with different field types, so keys are compared as texts. Hashes of keys are only
-//! in memory: a queue computes them when a message leaves the line, and neither the log nor a snapshot contains them.
+//! Client libraries encode the same ID with different field types, so keys are compared as text. Key hashes are
+//! computed at dispatch and never stored in the log or in a snapshot.
 
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
@@ -16,10 +16,11 @@ use crate::queue_settings::OrderingKey;
 use crate::stable_hash::{hash_name, name_hasher};
 use crate::value_text::printable;
 
-/// Levels of arrays and tables whose elements are compared as texts. Deeper ones are compared as bytes, which limits the stack.
+/// Nesting depth up to which array and table elements are compared as text. Deeper levels are compared as bytes, to
+/// bound the recursion.
 const NESTED_LEVELS: u8 = 16;
 
-/// The kinds of values, which never have the same hash input.
+/// Tag that is hashed with each value, so that values of different kinds hash differently.
 enum Kind {
     Text,
     Array,
@@ -32,7 +33,7 @@ enum Kind {
 pub(super) struct KeyValue<'a>(Value<'a>);
 
 impl<'a> KeyValue<'a> {
-    /// Returns the key of a message. `None`: the message has none, and needs no order.
+    /// Returns a message's ordering key, or `None` if it has none and can be delivered in any order.
     pub(super) fn of(message: &'a Message, by: OrderingKey) -> Option<Self> {
         if by == OrderingKey::ROUTING_KEY {
             return Some(Self(Value::LongString(message.routing_key())));
@@ -79,7 +80,7 @@ fn hash(value: Value<'_>, levels: u8) -> u64 {
             }
         }
         Value::Table(table) => {
-            // A sum ignores the order of the entries, which differs between the maps of Java, Go and Python.
+            // Summing makes the hash independent of entry order, which differs between Java, Go and Python maps.
             let mut sum = 0_u64;
             for (name, value) in table.iter().map_while(Result::ok) {
                 let mut entry = name_hasher();
@@ -118,16 +119,16 @@ fn text(value: Value<'_>) -> Option<Cow<'_, [u8]>> {
     Some(Cow::Owned(text.into_bytes()))
 }
 
-/// Returns the exact digits of a float without a fraction. The shortest form would round those above 2⁵³.
+/// Formats a whole-number float with its exact digits. The default formatting would round values above 2⁵³.
 fn whole_number(float: f64) -> Option<String> {
     if float == 0.0 {
-        // This includes -0.0, which would have a sign.
+        // Also matches -0.0, which would be printed with a sign.
         return Some("0".into());
     }
     (float % 1.0 == 0.0).then(|| format!("{float:.0}"))
 }
 
-/// Returns the text of a decimal without zeros at the end of its fraction.
+/// Formats a decimal without trailing zeros in its fraction.
 fn decimal(unscaled: i32, scale: u8) -> String {
     let sign = if unscaled < 0 { "-" } else { "" };
     let scale = usize::from(scale);

@@ -1,4 +1,4 @@
-//! Commands on their way to the log, and inputs that wait behind them.
+//! Buffers commands on their way to the message log, and the inputs that must wait for them.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -12,7 +12,7 @@ use crate::identity::QueueId;
 use crate::limits::{ENTRY_BYTES, ENTRY_COMMANDS};
 use crate::spare_capacity::SpareCapacity;
 
-/// A part of the next entry, or an input behind it.
+/// Part of the next log entry, or work queued behind it.
 #[derive(Debug)]
 enum PendingStep {
     /// Publishes, which are applied after their commit.
@@ -41,8 +41,8 @@ pub(super) enum CommittedStep {
     PublishOutcome(PublishOutcome),
 }
 
-/// Outcome of a batch with rejected messages. Publishers are notified after its commit, because a
-/// restart would revert it before.
+/// Outcome of a batch with rejected messages. Publishers are notified only once the rejections are committed, because
+/// until then a restart could undo them.
 #[derive(Debug, Default)]
 pub(super) struct PublishOutcome {
     pub(super) receipts: Vec<Receipt>,
@@ -70,7 +70,7 @@ impl PendingStep {
     }
 }
 
-/// Steps of a shard that are not committed, in order.
+/// A shard's uncommitted steps, in order.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     filling: VecDeque<PendingStep>,
@@ -84,7 +84,7 @@ pub(super) struct Outbox {
     in_flight: VecDeque<(u64, Vec<CommittedStep>)>,
     /// Number of steps in `filling` and `in_flight` that have not taken effect yet.
     unapplied: usize,
-    /// Keeps further commands in one entry with the last one.
+    /// While set, new commands go into the same entry as the previous one.
     joins: bool,
 }
 
@@ -94,7 +94,7 @@ impl Outbox {
         self.filling.is_empty() && self.in_flight.is_empty()
     }
 
-    /// Numbers of rejected publishes whose messages stay in their queues until a commit.
+    /// Returns the publish numbers of rejected messages that stay in their queues until the rejection is committed.
     pub(super) fn refused_numbers(&self) -> impl Iterator<Item = PublishNumber> {
         let filling = self.filling.iter().filter_map(|step| match step {
             PendingStep::PublishOutcome(outcome) => Some(outcome),
@@ -160,8 +160,8 @@ impl Outbox {
         }
     }
 
-    /// Puts further commands into the same entry as the last one if `joins` is set, so that a crash
-    /// cannot separate them.
+    /// While `joins` is set, keeps new commands in the same entry as the previous one, so that a crash can't separate
+    /// them.
     pub(super) fn join_commands(&mut self, joins: bool) {
         self.joins = joins;
     }

@@ -1,6 +1,6 @@
-//! An ordered set of pairs of numbers, with about four bytes for a pair that is similar to its predecessor.
+//! An ordered set of number pairs that takes about four bytes per pair when neighbours are similar.
 //!
-//! A `BTreeSet` needs ten times as much. Here, neighbours share a block that stores their differences.
+//! Pairs are delta-encoded in blocks. A `BTreeSet` would need ten times the memory.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -8,7 +8,7 @@ use core::ops::Range;
 
 use crate::encoding::{put_signed, put_varint, take_signed, take_varint};
 
-/// Maximum number of pairs in a block. A change in the middle of a block encodes all of them again.
+/// Maximum pairs per block. Changing the middle of a block re-encodes all of it.
 const BLOCK_PAIRS: usize = 128;
 
 /// Maximum length of an encoded pair in bytes.
@@ -22,14 +22,14 @@ type Pair = (u64, u64);
 /// Pairs in ascending order.
 #[derive(Debug, Clone, Default)]
 pub(super) struct PackedPairs {
-    /// Blocks by their first pair. All but the first block are at least half full, whatever the order of the changes was.
+    /// Blocks by their first pair. Every block but the first is at least half full.
     blocks: BTreeMap<Pair, Block>,
     len: usize,
 }
 
 #[derive(Debug, Clone)]
 struct Block {
-    /// Each pair behind the first one, minus its predecessor: a varint and a signed varint.
+    /// Every pair after the first, as its difference from the previous one: a varint and a signed varint.
     differences: Vec<u8>,
     last: Pair,
     len: usize,
@@ -62,7 +62,7 @@ impl PackedPairs {
         }
     }
 
-    /// Adds ascending pairs, and encodes each of their blocks once.
+    /// Inserts sorted pairs, re-encoding each affected block only once.
     fn merge(&mut self, mut new: &[Pair]) {
         while let Some(&least) = new.first() {
             let key = self.blocks.range(..=least).next_back().map(|(key, _)| *key);
@@ -148,7 +148,7 @@ impl FromIterator<Pair> for PackedPairs {
     }
 }
 
-/// Equal sets can have different blocks.
+/// Compares contents, because equal sets may be split into blocks differently.
 impl PartialEq for PackedPairs {
     fn eq(&self, other: &Self) -> bool {
         self.iter().eq(other.iter())
@@ -188,7 +188,7 @@ impl Block {
     }
 }
 
-/// Decodes the pair behind `previous`. `None`: the block ends.
+/// Decodes the pair after `previous`, or returns `None` at the end of the block.
 fn take_pair(previous: Pair, differences: &mut &[u8]) -> Option<Pair> {
     let left = previous.0 + take_varint(differences)?;
     let right = previous.1.wrapping_add_signed(take_signed(differences)?);

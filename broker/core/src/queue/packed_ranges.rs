@@ -1,7 +1,7 @@
-//! Ranges of sequence numbers that wait for the end of a long input.
+//! Compact storage for the sequence number ranges that a large input produces before they are logged.
 //!
-//! One purge or disconnect can settle millions of messages in an order that forms no longer ranges, for example with alternating
-//! priorities. Such a range needs about four bytes here, instead of 16 or 32.
+//! One purge or disconnect can settle millions of messages in an order that doesn't coalesce, for example with
+//! alternating priorities. Each range takes about four bytes here, instead of 16 or 32.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -60,8 +60,8 @@ impl PackedRanges {
     }
 }
 
-/// Passes the ranges of all `lists` to `write`, ascending and at most [`SETTLE_RANGES`] at once. Neighbours become one range,
-/// so a purge needs few bytes in the log.
+/// Merges `lists` and passes the ranges to `write` in ascending order, up to [`SETTLE_RANGES`] at a time. Adjacent
+/// ranges are coalesced, so a purge takes little space in the log.
 pub(super) fn merge(lists: &[PackedRanges], mut write: impl FnMut(&[FailedRange])) {
     let mut merged: Vec<FailedRange> = Vec::new();
     for next in ascending(lists) {

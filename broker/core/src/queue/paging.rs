@@ -13,25 +13,26 @@ use crate::command::Message;
 
 /// Writes transient messages to disk.
 pub trait Pager {
-    /// Writes `messages`, and returns their places in the same order. `None`: the disk accepts nothing now.
+    /// Writes `messages` and returns their locations in the same order, or `None` if the disk can't take them now.
     fn write(&mut self, messages: &[Message]) -> Option<Vec<PagedMessage>>;
 }
 
 /// Consecutive messages on disk. Dropping a page frees its space.
 pub trait Page: Debug + Send + Sync {
-    /// Returns the message at `offset`, whose [size](Message::size) is `size`. `None`: the disk has lost or changed it. The
-    /// queue then removes the message and reports it as damaged.
+    /// Reads the message at `offset` with the given [size](Message::size). Returns `None` if it is missing or corrupt,
+    /// in which case the queue removes and reports it.
     fn read(&self, offset: u32, size: u32) -> Option<Message>;
 
-    /// Returns the first `len` bytes of the message at `offset` as a message with a shorter body. They are for statistics, so
-    /// the page does not verify them. `None`: they are not readable, or the header ends behind them.
+    /// Reads the first `len` bytes of the message at `offset`, as a message with a truncated body. This is only for
+    /// statistics, so the bytes are not verified. Returns `None` if they are unreadable or don't contain the whole
+    /// header.
     fn read_start(&self, offset: u32, len: u32) -> Option<Message>;
 
     /// Size of all messages that were written to the page, in bytes.
     fn size(&self) -> u64;
 }
 
-/// The place of a transient message on disk.
+/// The location of a transient message on disk.
 #[derive(Debug, Clone)]
 pub struct PagedMessage {
     /// The page that contains the message.
@@ -64,8 +65,8 @@ impl Shard {
 
     /// Pages messages out until [`Self::pageable_bytes`] is at most `keep`. Returns false if the pager accepts no more.
     ///
-    /// The queues with the most come first, so short queues keep their messages. A queue begins with those that it
-    /// delivers last.
+    /// The largest queues go first, so that short queues stay in memory. Each queue starts with the messages it will
+    /// deliver last.
     pub fn page_out(&mut self, keep: u64, pager: &mut dyn Pager) -> bool {
         let mut queues: Vec<_> = self
             .queues

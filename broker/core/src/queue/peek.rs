@@ -1,4 +1,4 @@
-//! Reading of messages without a delivery.
+//! Reads messages without delivering them.
 
 use alloc::vec::Vec;
 
@@ -12,7 +12,7 @@ use crate::identity::QueueId;
 /// The part of a queue that [`Shard::peek`] returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeekRange {
-    /// Number of ready messages before the first one.
+    /// Number of ready messages to skip.
     pub skip: u64,
     /// Maximum number of messages.
     pub count: usize,
@@ -38,7 +38,7 @@ impl Shard {
 
 impl Queue {
     fn peek(&self, range: PeekRange, source: &mut MessageSource<'_>) -> Vec<Delivery> {
-        // A queue has messages in its stream or in its store.
+        // Only one of the stream and the store is ever non-empty.
         let streamed = self
             .stream
             .iter()

@@ -40,7 +40,7 @@ impl Default for PriorityStore {
 }
 
 impl PriorityStore {
-    /// Creates stores whose messages [`Self::restore`] adds.
+    /// Creates an empty store for [`Self::restore`] to fill from a snapshot.
     pub(super) fn restored(next_sequence: u64, redelivered_below: u64) -> Self {
         Self {
             next_sequence,
@@ -49,7 +49,7 @@ impl PriorityStore {
         }
     }
 
-    /// Sets the priority of most messages. It has no effect after the first message.
+    /// Sets the default priority. Has no effect once a message has been added.
     pub(super) fn set_base_priority(&mut self, priority: u8) {
         if self.base.is_new() && self.others.is_empty() {
             self.base = Store::new(priority);
@@ -71,7 +71,7 @@ impl PriorityStore {
         self.stores().map(Store::unready_bytes).sum()
     }
 
-    /// Size of all messages with their properties and names, and the memory of each further priority with messages.
+    /// Size of all messages including properties and names, plus the overhead of each extra priority in use.
     pub(super) fn stored_bytes(&self) -> u64 {
         let priorities = self.others.iter().filter(|store| store.live() > 0).count();
         let messages: u64 = self.stores().map(Store::stored_bytes).sum();
@@ -146,7 +146,7 @@ impl PriorityStore {
         self.level(priority).push(sequence, body, body_len, extra)
     }
 
-    /// Uses up the sequence number of a logged message that does not join the queue.
+    /// Consumes and returns the sequence number of a logged message that is not enqueued.
     pub(super) fn skip_sequence(&mut self) -> u64 {
         self.next_sequence += 1;
         self.next_sequence - 1
@@ -170,8 +170,8 @@ impl PriorityStore {
         self.stores_mut().for_each(Store::begin_batch);
     }
 
-    /// Marks the end of a publish batch. `pinned` is the size of a transient batch, whose remaining
-    /// messages may be copied to free the rest.
+    /// Marks the end of a publish batch. For a transient batch, `pinned` is the size of its buffer; see
+    /// [`Store::unpin`].
     pub(super) fn end_batch(&mut self, pinned: Option<usize>, now_ms: u64) {
         for store in self.stores_mut() {
             if let Some(pinned) = pinned {
@@ -410,7 +410,7 @@ impl PriorityStore {
             .flat_map(move |store| store.held_in(range))
     }
 
-    /// Returns the positions of each priority, highest priority first.
+    /// Returns the position range of each priority, highest first.
     pub(super) fn ranges(&self) -> Vec<PositionRange> {
         self.stores().map(Store::range).collect()
     }
@@ -443,7 +443,7 @@ impl PriorityStore {
             .for_each(|store| store.set_location(sequence, location));
     }
 
-    /// Ready messages with their times and positions.
+    /// Returns `(expiry or due time, position)` for each ready message.
     pub(super) fn times(&self) -> impl Iterator<Item = (u64, u64)> {
         self.stores().flat_map(Store::times)
     }

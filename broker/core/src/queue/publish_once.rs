@@ -1,14 +1,14 @@
-//! Detection of repeated publishes.
+//! Detects repeated publishes, so that retrying after a reconnect doesn't create duplicates.
 //!
-//! A publisher numbers its publishes, and repeats the unconfirmed ones after a reconnect. A shard
-//! keeps the highest number that it has applied for each publisher. It does not enqueue a publish
-//! with this number or a lower one, and answers it like the original.
+//! A publisher numbers its publishes and resends the unconfirmed ones after reconnecting. The shard remembers the
+//! highest number it has applied for each publisher. A publish at or below that number is not enqueued, and gets the
+//! same answer as the original.
 //!
-//! Queues may have rejected the original. The shard therefore keeps the rejected numbers among the
-//! last [`REPEATED_PUBLISHES`] ones, for up to [`REFUSING_PUBLISHERS`].
+//! Because the original may have been rejected, the shard also remembers which of the last [`REPEATED_PUBLISHES`]
+//! numbers were rejected, for up to [`REFUSING_PUBLISHERS`] publishers.
 //!
-//! The upper half of a publisher's id identifies its virtual host. A virtual host with many publishers
-//! replaces its own ones, and its deletion removes them.
+//! The upper half of a publisher ID identifies its virtual host. When the table is full, the virtual host with the most
+//! publishers loses its oldest ones. Deleting a virtual host removes all of its publishers.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -18,7 +18,7 @@ use crate::command::PublishNumber;
 use crate::encoding::{put_signed, put_varint, take_signed, take_varint};
 use crate::limits::{PUBLISHER_MILLIS, PUBLISHERS, REFUSING_PUBLISHERS, REPEATED_PUBLISHES};
 
-/// The publishers of a shard, for publishes that take effect in the order of their arrival.
+/// Publish numbers by publisher. Only valid for publishes that are applied in arrival order.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Publishers {
     known: BTreeMap<u128, Publisher>,
@@ -26,7 +26,7 @@ pub(super) struct Publishers {
     refusing: usize,
 }
 
-/// Numbers of one publisher.
+/// What the shard remembers about one publisher.
 #[derive(Debug, Clone)]
 struct Publisher {
     /// Highest applied number.
@@ -41,8 +41,8 @@ struct Publisher {
 enum Refused {
     Nothing,
     Numbers(Box<RefusedNumbers>),
-    /// Any number up to this one may have been rejected. The publisher gets `basic.nack` for all of them,
-    /// because `basic.ack` could lose a message.
+    /// Any number up to this one may have been rejected. All repeats get `basic.nack`, because a wrong `basic.ack`
+    /// would lose a message.
     AnyUpTo(u64),
 }
 
@@ -113,10 +113,10 @@ impl Publishers {
             .is_some()
     }
 
-    /// Forgets publishers before a new one is added. The result depends only on the recorded
-    /// publishes, so that a replay forgets the same publishers.
+    /// Evicts publishers before a new one is added. This depends only on the recorded publishes, so a replay evicts the
+    /// same ones.
     fn make_room(&mut self, time_ms: u64) {
-        // Few calls visit all publishers, so their cost is small on average.
+        // Scan only at powers of two, to amortize the cost.
         if !self.known.len().is_power_of_two() {
             return;
         }
@@ -126,7 +126,7 @@ impl Publishers {
         }
     }
 
-    /// Forgets up to `count` publishers of the virtual host with the most, those that published longest ago.
+    /// Evicts up to `count` of the least recently active publishers from the virtual host that has the most.
     fn forget_oldest(&mut self, count: usize) {
         let by_vhost: Vec<(u128, u64)> = self
             .known
@@ -252,7 +252,8 @@ impl Publisher {
         age.is_some_and(|age| age < REPEATED_PUBLISHES)
     }
 
-    /// Records whether a publish was rejected. `has_room`: whether the shard has memory for the numbers.
+    /// Records whether a publish was rejected. `has_room` says whether the shard can afford another bitmap of exact
+    /// numbers.
     fn set_refused(&mut self, number: u64, is_refused: bool, has_room: bool) {
         if !self.is_recent(number) {
             return;
@@ -276,8 +277,8 @@ impl Publisher {
         }
     }
 
-    /// Rejected numbers as their distances from the last number, ascending. [`Refused::AnyUpTo`] is a
-    /// distance that is [`REPEATED_PUBLISHES`] longer than its number's.
+    /// Returns the rejected numbers as distances from the last number, ascending. [`Refused::AnyUpTo`] is encoded as
+    /// its distance plus [`REPEATED_PUBLISHES`].
     fn refused_ages(&self) -> Vec<u64> {
         match &self.refused {
             Refused::Nothing => Vec::new(),
@@ -335,7 +336,7 @@ mod tests {
         PublishNumber { publisher, number }
     }
 
-    /// Returns the publishers after a snapshot.
+    /// Round-trips the publishers through a snapshot.
     fn restored(publishers: &Publishers) -> Publishers {
         let mut bytes = Vec::new();
         publishers.encode(&mut bytes);
@@ -439,7 +440,7 @@ mod tests {
         let mut bytes = Vec::new();
         publishers.encode(&mut bytes);
         assert!(bytes.len() < 128 << 10, "{}", bytes.len());
-        // The exact numbers of the first publisher are known. The last one gets a rejection for both.
+        // The first publisher has exact numbers. The last one doesn't, so both of its publishes are rejected.
         for mut publishers in [restored(&publishers), publishers] {
             let mut state = |id, number| publishers.record(publish(id, number), 0);
             assert_eq!(

@@ -1,10 +1,10 @@
-//! Reads of backlogs that are only on the disk.
+//! Prefetches backlogs from disk.
 //!
-//! When the next message of a queue is not in the page cache, the queue is *cold*. It then passes the locations of its
-//! following messages to [`BodyReader::read_ahead`], in batches that grow. The disk reads them in parallel.
+//! A queue is *cold* when its next message is not in the page cache. It then passes the locations of upcoming messages
+//! to [`BodyReader::read_ahead`] in growing batches, so that the disk can read them in parallel.
 //!
-//! Consumers do not block their shard meanwhile. Their queue asks for a [load](BodyReader::load) of the message, and
-//! continues at [`Shard::loaded`](super::Shard::loaded). `basic.get` and dead-lettering wait for the disk.
+//! Deliveries to consumers never block the shard: the queue requests a [load](BodyReader::load) and continues in
+//! [`Shard::loaded`](super::Shard::loaded). `basic.get` and dead-lettering do block on the disk.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -15,17 +15,17 @@ use crate::command::Message;
 use crate::limits::{READ_AHEAD_BYTES_PER_MESSAGE, READ_AHEAD_MESSAGES, READ_AHEAD_MIN_MESSAGES};
 use crate::location::Location;
 
-/// Number of reads without a wait after which a queue is not cold any more. Reads of other queues are cheaper.
+/// Number of consecutive page cache hits after which a queue is warm again, which makes its reads cheaper.
 const WARM_READS: u16 = 1 << 15;
 
-/// The reads from the log while a queue handles one input.
+/// Tracks a queue's log reads while it handles one input.
 #[derive(Debug, Default)]
 pub(super) struct LogReads {
     /// True if the queue or the current consumer reads ahead.
     pub(super) is_cold: bool,
-    /// The message of a load that has not ended.
+    /// The message currently being loaded.
     pub(super) loading: Option<Location>,
-    /// The message of a load that has just ended.
+    /// The message whose load has just finished.
     pub(super) loaded: Option<Location>,
     /// The message at which deliveries have stopped, because it is not in memory.
     pub(super) awaited: Option<Location>,
@@ -33,7 +33,7 @@ pub(super) struct LogReads {
     count: u16,
     /// True if a message since the last [`ReadAhead::advance`] was not in memory.
     has_missed: bool,
-    /// True if messages have left the queue without a read, so that earlier requests are of no use.
+    /// Set if messages left the queue unread, which makes earlier prefetch requests useless.
     pub(super) has_skipped: bool,
 }
 
@@ -54,7 +54,8 @@ impl LogReads {
         at: Location,
         bodies: &mut dyn BodyReader,
     ) -> Poll<Option<Message>> {
-        // The kernel may have dropped the message again, or the queue may have. Further loads could then repeat forever.
+        // After a load, do a blocking read. The kernel may have evicted the message again, or the queue may have
+        // dropped it, and retrying the load could go on forever.
         if let Some(loaded) = self.loaded.take() {
             self.has_skipped = loaded != at;
             return Poll::Ready(self.read(at, bodies));
@@ -66,13 +67,14 @@ impl LogReads {
             }
             self.has_missed = true;
         }
-        // If an assigned and a ready message both wait, the assigned one is first in the next dispatch, too.
+        // Keep the first miss. If an assigned and a ready message both miss, the next dispatch also starts with the
+        // assigned one.
         self.awaited.get_or_insert(at);
         Poll::Pending
     }
 }
 
-/// The messages that a queue or a single consumer has requested from the disk.
+/// Prefetch state of a queue or a single consumer.
 #[derive(Debug, Default)]
 pub(super) struct ReadAhead {
     /// Number of requested messages that were not read yet.
@@ -90,13 +92,13 @@ impl ReadAhead {
         self.batch_limit > 0
     }
 
-    /// Counts a message that leaves the line without a read.
+    /// Accounts for a prefetched message that the queue won't read now.
     pub(super) fn skip_message(&mut self) {
         self.ahead = self.ahead.saturating_sub(1);
     }
 
-    /// Counts new reads, and requests the next batch when they have reached the last one. `upcoming` returns the locations of
-    /// the next messages in the order of delivery.
+    /// Accounts for new reads, and requests another batch once they reach the most recent one. `upcoming` yields the
+    /// locations of the next messages in delivery order.
     #[inline]
     pub(super) fn advance<I: Iterator<Item = Location>>(
         &mut self,

@@ -1,4 +1,4 @@
-//! Restores a shard from snapshot and log, and takes snapshots.
+//! Takes snapshots of a shard, and restores it from a snapshot and the message log.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -22,7 +22,7 @@ use crate::command::{
 use crate::location::{Location, Place};
 use crate::queue::BatchKind;
 
-/// Settings of a queue after its create command.
+/// Returns the settings that a queue has right after its create command.
 fn logged() -> QueueSettings {
     QueueSettings {
         logged: true,
@@ -69,12 +69,13 @@ impl Shard {
         Ok(shard)
     }
 
-    /// Takes a snapshot of the logged state. It shares most memory with the shard, but encodes the lists of delivered messages.
+    /// Takes a snapshot of the logged state. Most memory is shared with the shard, but chunks with delivered messages
+    /// are encoded immediately.
     pub fn snapshot(&self) -> Snapshot {
         let logged = self.queues.values().filter(|queue| queue.settings.logged);
         let queues = logged.map(|queue| queue.share()).collect();
         let mut publishers = self.publishers[BatchKind::Logged as usize].clone();
-        // The snapshot contains these messages, and the later log may not contain their rejection.
+        // These rejected messages are still in the snapshot, and their rejection may never be committed.
         for number in self.outbox.refused_numbers() {
             publishers.set_refused(number, false);
         }
@@ -112,11 +113,11 @@ impl Shard {
         }
     }
 
-    /// Applies the entry at `place` during a replay, before the first [`Self::handle`].
+    /// Replays the entry at `place`. Call this before the first [`Self::handle`].
     ///
     /// # Errors
-    /// After [`EntryError::Version`] the shard must not be used. After other errors it has applied all
-    /// commands before the invalid one, and the intact messages behind it.
+    /// After [`EntryError::Version`], the shard must not be used. After any other error, it has applied all commands
+    /// before the invalid one and the intact messages after it.
     pub fn replay(&mut self, place: impl Into<Place>, entry: &[u8]) -> Result<(), EntryError> {
         let place = place.into();
         let mut rest = entry;
@@ -141,7 +142,7 @@ impl Shard {
         }
     }
 
-    /// Applies the first command in `rest`, the end of `entry`, and advances `rest` past it.
+    /// Applies the first command in `rest`, which is a suffix of `entry`, and advances `rest` past it.
     fn replay_next(
         &mut self,
         at: Location,
@@ -158,11 +159,11 @@ impl Shard {
         self.replay_command(command, location, time_ms)
     }
 
-    /// Applies the messages of an entry that match their checksums and locations, from offset `from` on. The other
-    /// commands have no checksum of their own, so the shard skips them.
+    /// Recovers the intact messages of a corrupt entry, starting at offset `from`. A message is intact if its checksum
+    /// and location match. Other commands have no checksum of their own and are skipped.
     ///
-    /// Call this during a replay if the bytes of the entry have changed on the disk, or with an empty
-    /// entry if they are lost. Acknowledged messages can then return, flagged as redelivered.
+    /// Call this during a replay if an entry is corrupt, or with an empty `entry` if it is lost. Acknowledged messages
+    /// may then reappear, flagged as redelivered.
     pub fn salvage(&mut self, at: impl Into<Place>, entry: &[u8], mut from: usize) {
         let at = at.into();
         while let Some(rest) = entry.get(from..).filter(|rest| !rest.is_empty()) {
@@ -170,7 +171,7 @@ impl Shard {
                 from += 1;
                 continue;
             };
-            // A message with invalid names has no queue that could deliver it.
+            // Ignore the error: a message with invalid names can't be delivered anyway.
             let _ = self.replay_command(Command::Publish(publish), location, publish.arrival_ms());
             from += publish.len();
         }
@@ -284,12 +285,13 @@ impl Shard {
                 continue;
             };
             if is_new {
-                // The queue had forgotten the key. A rejection of this message does not concern earlier duplicates.
+                // The queue had forgotten the key, so rejecting this message must not affect earlier duplicates.
                 self.replayed_duplicates.take(id, key);
             } else if let Some(number) = publish.number()
                 && let Some(replaced) = self.replayed_duplicates.insert(id, key, number)
             {
-                // Its publisher can publish again after a false rejection, but not after a false confirm.
+                // Assume the evicted duplicate was rejected. A publisher can recover from a false rejection, but not
+                // from a false confirm.
                 publishers.set_refused(replaced, true);
             }
         }
@@ -322,7 +324,7 @@ impl Queue {
         }
     }
 
-    /// Updates returned messages.
+    /// Restores the delivery counts and retry delays of requeued messages.
     fn replay_failed(&mut self, failed: FailedRange) {
         let FailedRange {
             range,
@@ -359,7 +361,8 @@ impl Queue {
         };
         let delays = core::mem::take(&mut features.replayed_delays);
         if self.settings.ordering_key.is_some() {
-            // Later messages with the same key would overtake the delayed one, because the key is not known yet.
+            // Skip the delays: the ordering keys aren't known yet, so later messages with the same key would overtake a
+            // delayed one.
             return;
         }
         for (sequence, end) in delays.drain() {
@@ -395,7 +398,7 @@ impl Queue {
         match &mut self.stream {
             None => {
                 self.store.forget(range);
-                // No sample frees the lists of empty queues during a replay.
+                // `sample` normally frees the memory of empty queues, but it doesn't run during a replay.
                 self.store.shrink();
             }
             Some(stream) => stream.messages.forget(range),
@@ -427,7 +430,8 @@ impl Queue {
         }
     }
 
-    /// Adds a message of a snapshot. A message with an expiration needs [`FeatureState`](super::feature_state::FeatureState).
+    /// Adds a message from a snapshot, allocating [`FeatureState`](super::feature_state::FeatureState) if the message
+    /// can expire.
     fn restore(&mut self, priority: u8, message: LoggedMessage) {
         if message.extra.time_ms != 0 && self.features.is_none() {
             self.features = Some(Box::default());

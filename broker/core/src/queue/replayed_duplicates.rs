@@ -1,7 +1,8 @@
-//! Numbered publishes that a replay has dropped as duplicates.
+//! Remembers the numbered publishes that a replay dropped as duplicates.
 //!
-//! A duplicate of a rejected message is rejected, too. The log can end between the two rejections. The replay then has to
-//! reject the duplicate itself, or its publisher would get `basic.ack` for a repetition although no queue has the message.
+//! A duplicate of a rejected message must be rejected too, but the log can end between the two rejections. The replay
+//! then has to reject the duplicate itself. Otherwise a retry by its publisher would get `basic.ack` even though no
+//! queue has the message.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -17,13 +18,13 @@ type Duplicate = (QueueId, u128, u64);
 #[derive(Debug, Default)]
 pub(super) struct ReplayedDuplicates {
     numbers: BTreeMap<Duplicate, PublishNumber>,
-    /// Oldest first. They may be missing in `numbers`.
+    /// Insertion order, oldest first. May include entries already removed from `numbers`.
     order: VecDeque<Duplicate>,
     next_serial: u64,
 }
 
 impl ReplayedDuplicates {
-    /// Adds a duplicate. Returns the one that it replaces, which the caller has to treat as rejected.
+    /// Adds a duplicate. If that evicts an older one, returns it; the caller must treat it as rejected.
     pub(super) fn insert(
         &mut self,
         queue: QueueId,

@@ -1,15 +1,15 @@
-//! Messages that wait for the end of their retry delay.
+//! Tracks messages that are waiting out a retry delay.
 //!
-//! A client can return millions of messages in any order, each with another end. Each message of a quorum queue therefore
-//! has a reserve for its entry. The lists are packed, so that the reserve can be small.
+//! A client can requeue millions of messages in any order, each with a different end time, so memory for an entry is
+//! reserved for every message in a quorum queue. The lists are packed to keep that reserve small.
 
 use core::ops::Range;
 
 use super::packed_pairs::PackedPairs;
 
-/// Positions by the end of their delay, in milliseconds since the Unix epoch.
+/// Positions ordered by the end of their delay, in milliseconds since the Unix epoch.
 ///
-/// The highest byte of a position is its priority. The list has it as the lowest byte, which keeps neighbours similar.
+/// Each position is rotated so that its priority byte comes last, which keeps the deltas between neighbours small.
 #[derive(Debug, Default)]
 pub(super) struct RetryDelays(PackedPairs);
 
@@ -28,7 +28,7 @@ impl RetryDelays {
         Some(rotated.rotate_right(u8::BITS))
     }
 
-    /// Returns all messages: the end of the delay and the position.
+    /// Returns `(end of delay, position)` for each message.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, u64)> {
         self.0
             .iter()
@@ -70,7 +70,7 @@ impl LoggedDelays {
         self.0.len() as u64
     }
 
-    /// Like [`Self::iter`], and frees the memory meanwhile.
+    /// Like [`Self::iter`], but frees memory as it goes.
     pub(super) fn drain(mut self) -> impl Iterator<Item = (u64, u64)> {
         core::iter::from_fn(move || self.0.pop_first())
     }
@@ -82,7 +82,7 @@ impl LoggedDelays {
 }
 
 impl FromIterator<(u64, u64)> for LoggedDelays {
-    /// Collects different sequence numbers, each with the end of its delay.
+    /// Collects `(sequence number, end of delay)` pairs. The sequence numbers must be distinct.
     fn from_iter<I: IntoIterator<Item = (u64, u64)>>(messages: I) -> Self {
         Self(messages.into_iter().collect())
     }

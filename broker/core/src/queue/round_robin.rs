@@ -12,11 +12,10 @@ struct PriorityGroup {
     waiting: VecDeque<u32>,
 }
 
-/// Consumers that can take a message, by number. Higher priorities come first, equal ones take
-/// turns.
+/// The numbers of consumers that can take a message. Higher priorities go first, and equal ones take turns.
 ///
-/// A group stays when it becomes empty in turn, so that the common case does not allocate.
-/// [`Self::remove`] drops empty groups.
+/// A group that empties during normal rotation is kept, so that the common case doesn't allocate. [`Self::remove`]
+/// drops empty groups.
 #[derive(Debug)]
 pub(super) struct RoundRobin {
     /// Groups by priority, highest first.

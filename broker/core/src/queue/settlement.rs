@@ -9,7 +9,7 @@ use super::store::{Held, State, Transition};
 use super::{DeadLetterReason, PositionRange, Queue, QueueKind, RetryType, Settlement};
 use crate::identity::{ChannelKey, ConnectionId};
 
-/// Maximum number of messages that are copied before they are settled.
+/// Number of held messages to collect at a time while settling, which bounds temporary memory.
 const SETTLED_AT_ONCE: usize = 1_000;
 
 impl Queue {
@@ -52,8 +52,8 @@ impl Queue {
         }
     }
 
-    /// Returns the next unacknowledged messages in `rest` for which `is_holder` returns true, and removes their positions
-    /// from `rest`. A client can settle millions of messages at once, so this copies only some of them.
+    /// Collects the next batch of unacknowledged messages in `rest` that match `is_holder`, and advances `rest` past
+    /// them. Works in batches because a client can settle millions of messages at once.
     fn next_held(
         &self,
         rest: &mut Option<PositionRange>,
@@ -189,7 +189,7 @@ impl Queue {
         }
     }
 
-    /// Settles a message in any way. The caller updates its holder.
+    /// Applies `settlement` to one message. The caller updates the holder.
     fn settle_one(&mut self, held: Held, settlement: Settlement, context: &mut QueueContext<'_>) {
         let Held {
             position, holder, ..
@@ -249,7 +249,8 @@ impl Queue {
         self.requeue(held, returned, true, context);
     }
 
-    /// Makes a message ready, after the retry delay if one applies. `is_counted`: its delivery count has increased.
+    /// Requeues a message, after a retry delay if one applies. `is_counted` says whether its delivery count has
+    /// increased and must be logged.
     fn requeue(
         &mut self,
         held: Held,
@@ -292,7 +293,7 @@ impl Queue {
         }
     }
 
-    /// Makes messages ready whose retry delay is over.
+    /// Requeues the messages whose retry delay has ended.
     pub(super) fn end_retry_delays(&mut self, context: &mut QueueContext<'_>) {
         let now_ms = context.now_ms;
         while let Some(features) = &mut self.features

@@ -15,7 +15,7 @@ pub(super) struct SettlementLog {
     settlements: Vec<SequenceRange>,
     /// Returned messages with a new delivery count or a retry delay.
     failed: Vec<FailedRange>,
-    /// Earlier contents of the two lists, with up to [`SETTLE_RANGES`] ranges each.
+    /// Overflow from `settlements` and `failed`, packed in groups of up to [`SETTLE_RANGES`] ranges.
     packed_settlements: Vec<PackedRanges>,
     packed_failed: Vec<PackedRanges>,
     /// Rejected messages with deduplication keys.

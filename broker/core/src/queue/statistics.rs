@@ -19,7 +19,7 @@ pub struct QueueFilter {
     pub in_use: bool,
     /// Includes the statistics of consumers.
     pub consumers: bool,
-    /// Asks the owner of the shard to call [`Shard::add_head_timestamps`], which can read from the disk.
+    /// Tells the shard's owner to also call [`Shard::add_head_timestamps`], which may read from disk.
     pub head_timestamps: bool,
 }
 
@@ -28,7 +28,7 @@ pub struct QueueFilter {
 pub struct QueueStatistics {
     /// The queue.
     pub queue: QueueId,
-    /// Numbers of messages.
+    /// Message counts by state.
     pub messages: Contents,
     /// Sizes of the messages in bytes.
     pub bytes: Contents,
@@ -42,11 +42,11 @@ pub struct QueueStatistics {
     pub stored_bytes: u64,
     /// Number of transient messages in memory.
     pub memory_messages: u64,
-    /// Size of their bodies in bytes.
+    /// Body size of the transient messages in memory, in bytes.
     pub memory_bytes: u64,
     /// Number of transient messages on disk.
     pub paged_messages: u64,
-    /// Size of their bodies in bytes.
+    /// Body size of the transient messages on disk, in bytes.
     pub paged_bytes: u64,
     /// Estimated memory of the queue in bytes, including transient messages.
     pub memory: u64,
@@ -69,14 +69,13 @@ pub struct QueueStatistics {
     pub last_active_ms: Option<u64>,
     /// Numbers of publishes, deliveries, acknowledgements and other operations.
     pub counters: QueueCounters,
-    /// Sum of the times for which clients held each message since the process started, in
-    /// milliseconds.
+    /// Total time that clients have held messages since the process started, in milliseconds.
     ///
-    /// The increase of this value divided by the increase of [`QueueCounters::acknowledged`] is the
-    /// mean time until the acknowledgement (Little's law).
+    /// Dividing its increase by the increase in [`QueueCounters::acknowledged`] gives the mean time to acknowledgement
+    /// (Little's law).
     pub unacked_message_ms: u64,
-    /// Time since which clients hold messages and have neither acknowledged nor rejected one, in
-    /// milliseconds since the Unix epoch. `None` if they hold none.
+    /// Since when clients have held messages without acknowledging or rejecting any, in milliseconds since the Unix
+    /// epoch. `None` if they hold none.
     pub unsettled_since_ms: Option<u64>,
     /// The redeliveries of the oldest redelivered message in the queue.
     pub redeliveries: Option<Redeliveries>,
@@ -86,11 +85,11 @@ pub struct QueueStatistics {
     pub overflowed_at_ms: Option<u64>,
     /// Time at which a message last expired, in milliseconds since the Unix epoch.
     pub expired_at_ms: Option<u64>,
-    /// Number of consumers behind sidecars that have lost their connection, and for whose claims the queue waits.
+    /// Number of sidecar consumers that have lost their connection and may still resume.
     pub absent_claimants: u64,
-    /// True if the queue has consumers, and a drain stops the deliveries to each of them.
+    /// True if the queue has consumers and all of them are drained.
     pub has_only_drained_consumers: bool,
-    /// The first settlements after times without unacknowledged messages.
+    /// How quickly consumers settle their first message after being idle.
     pub first_settlements: FirstSettlements,
     /// Number of times that a client has exceeded the consumer timeout since the process started.
     pub consumer_timeouts: u32,
@@ -103,12 +102,13 @@ pub struct QueueStatistics {
     pub other_holders: Vec<(ConnectionId, u32)>,
 }
 
-/// The oldest message of a queue by the broker's clock. A message from the log counts from the start of the shard.
+/// Age of a queue's oldest message, by the broker's clock. Messages restored from the log count from when the shard
+/// started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OldestMessage {
-    /// Time of its arrival in the queue, in milliseconds since the Unix epoch.
+    /// When the message arrived in the queue, in milliseconds since the Unix epoch.
     pub arrival_ms: u64,
-    /// Milliseconds since then.
+    /// Milliseconds since it arrived.
     pub age_ms: u64,
 }
 
@@ -168,7 +168,7 @@ impl ConsumerStatus {
 pub struct ShardTotals {
     /// Number of queues.
     pub queues: u64,
-    /// Numbers of messages.
+    /// Message counts by state.
     pub messages: Contents,
     /// Number of consumers.
     pub consumers: u64,
@@ -183,14 +183,13 @@ pub struct ShardSummary {
     pub bytes: Contents,
     /// Number of transient messages in memory.
     pub memory_messages: u64,
-    /// Size of their bodies in bytes.
+    /// Body size of the transient messages in memory, in bytes.
     pub memory_bytes: u64,
     /// Number of transient messages on disk.
     pub paged_messages: u64,
-    /// Size of their bodies in bytes.
+    /// Body size of the transient messages on disk, in bytes.
     pub paged_bytes: u64,
-    /// Memory for all messages in bytes, including their places in the queues and the numbers of
-    /// their publishers.
+    /// Memory used for messages in bytes, including queue slots and publisher deduplication state.
     pub store_bytes: u64,
     /// Counters by queue type, in the order of [`QueueKind::ALL`]. Includes deleted queues.
     pub by_kind: [QueueCounters; QueueKind::ALL.len()],
@@ -289,10 +288,11 @@ impl Shard {
         statistics
     }
 
-    /// Returns the activity of each queue that was used since the last call or had undeliverable dead letters, ascending by id.
+    /// Returns the activity of each queue that was used since the last call or had undeliverable dead letters, in ID
+    /// order.
     ///
-    /// Also frees the lists that these queues have emptied. They keep them until now, because a queue whose consumers keep
-    /// up becomes empty thousands of times a second.
+    /// Also frees these queues' empty buffers. That is deferred until now because a queue whose consumers keep up
+    /// becomes empty thousands of times per second.
     pub fn sample(&mut self) -> Vec<QueueSample> {
         let mut samples = Vec::with_capacity(self.used.len());
         for (id, before) in core::mem::take(&mut self.used) {
@@ -300,7 +300,7 @@ impl Shard {
                 queue.store.shrink();
                 queue.consumers.shrink();
                 let sample = queue.sample(&before, self.now_ms);
-                // Their next attempt can come after the next sample.
+                // Keep sampling the queue, because the next retry may not come before the next sample.
                 if sample.has_undeliverable_dead_letters {
                     queue.prepare_activity(&mut self.used, self.now_ms);
                 }
@@ -317,7 +317,7 @@ impl Shard {
 }
 
 impl Queue {
-    /// Returns true if dead letters wait, because no queue accepts them.
+    /// Returns true if dead letters are stuck because no queue accepts them.
     pub(super) fn has_undeliverable_dead_letters(&self, now_ms: u64) -> bool {
         self.features
             .as_ref()

@@ -1,4 +1,4 @@
-//! Retention and delivery of streams.
+//! Delivers stream messages to consumers and applies retention.
 
 use super::dispatch::QueueContext;
 use super::event::Event;
@@ -109,8 +109,8 @@ impl Queue {
         }
     }
 
-    /// Frees prefetch of consumers after any settlement. A stream keeps its messages, also after
-    /// `basic.nack` and `basic.reject`, like in RabbitMQ.
+    /// Frees prefetch capacity, whatever the kind of settlement. As in RabbitMQ, a stream keeps its messages even after
+    /// `basic.nack` or `basic.reject`.
     pub(super) fn settle_stream(
         &mut self,
         holder: ChannelKey,

@@ -2,7 +2,8 @@
 
 use alloc::collections::BTreeSet;
 
-/// Numbers of consumers. Unlike [`RoundRobin`](super::round_robin::RoundRobin), the set ignores priorities and duplicates.
+/// A rotating set of consumer numbers. Unlike [`RoundRobin`](super::round_robin::RoundRobin), it ignores priorities and
+/// duplicate inserts.
 #[derive(Debug)]
 pub(super) struct Turns {
     numbers: BTreeSet<u32>,

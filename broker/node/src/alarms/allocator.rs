@@ -1,8 +1,8 @@
-//! The memory that the allocator keeps for reuse.
+//! Measures the free memory that the allocator retains for reuse.
 //!
-//! Freed memory stays in the resident set until the allocator returns it to the kernel. New messages
-//! can use it, so the memory alarm does not count it. The allocator knows the exact size. A sum of the
-//! node's own accounts would miss buffers, and an alarm based on it could stay on without a reason.
+//! Freed memory stays resident until the allocator returns it to the kernel. New messages can reuse
+//! it, so the memory alarm doesn't count it. The allocator is asked directly because the budget's
+//! charges cover only part of the memory in use.
 
 use tikv_jemalloc_ctl::{Result, epoch, stats};
 
@@ -13,7 +13,7 @@ pub(super) fn free_bytes() -> u64 {
 }
 
 fn read_free_bytes() -> Result<u64> {
-    // The statistics are copies, which a new epoch updates.
+    // The statistics are cached until the epoch advances.
     epoch::advance()?;
     let used = stats::active::read()? + stats::metadata::read()?;
     Ok(stats::resident::read()?.saturating_sub(used) as u64)

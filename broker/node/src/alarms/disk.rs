@@ -1,6 +1,7 @@
-//! The disk alarm, and the rate of dead letters while it is on.
+//! Raises the disk alarm, and rate-limits dead letters while it is active.
 //!
-//! The alarm watches the volumes that commits need: that of this node, and in a cluster those of a majority.
+//! The alarm covers every volume needed to commit: this node's and, in a cluster, those of a
+//! majority.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,26 +20,27 @@ use crate::limits::{DEAD_LETTER_SPACE_SHARE, SPACE_INTERVAL};
 pub(crate) struct FollowerVolume {
     /// The name of the follower.
     pub(crate) node: String,
-    /// The follower's log plus its free space. Unlike the free space, this stays valid between two reports.
+    /// Size of the follower's message log plus its free space. Unlike the free space alone, this
+    /// stays valid between reports.
     pub(crate) capacity: u64,
-    /// The alarm is on below this free space.
+    /// Free space below which the alarm is raised.
     pub(crate) reserve: u64,
 }
 
-/// Returns the smallest volume of a follower that commits need.
+/// Returns the smallest follower volume that is needed for a majority.
 type NeededVolume = Box<dyn Fn() -> Option<FollowerVolume> + Send + Sync>;
 
 /// Measures the free disk space and sets the disk alarm. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct DiskMonitor {
     retention: Retention<FileDisk>,
-    /// The alarm is on below this number of free bytes.
+    /// Free bytes below which the alarm is raised.
     reserve: u64,
     alarms: Arc<Alarms>,
     /// See [`Self::dead_letter_bytes`].
     dead_letter_bytes: watch::Sender<Option<u64>>,
-    /// The log is waiting for disk space. This can happen even if some bytes are free, because a
-    /// segment needs many at once.
+    /// Whether the message log is waiting for disk space. This can happen with some space still
+    /// free, because a whole segment is allocated at once.
     log_waits: Arc<AtomicBool>,
     needed_volume: Arc<OnceLock<NeededVolume>>,
 }
@@ -55,15 +57,15 @@ impl DiskMonitor {
         }
     }
 
-    /// Returns the number of bytes of dead letters that may be routed in the next
-    /// [`SPACE_INTERVAL`]. `None`: no limit, because there is enough space.
+    /// Subscribes to the bytes of dead letters that may be routed in the next [`SPACE_INTERVAL`].
+    /// The value is `None` while there is enough space to need no limit.
     pub(crate) fn dead_letter_bytes(&self) -> watch::Receiver<Option<u64>> {
         self.dead_letter_bytes.subscribe()
     }
 
-    /// Watches the volumes of the followers, too.
+    /// Includes the followers' volumes in the alarm.
     pub(crate) fn watch_followers(&self, needed_volume: NeededVolume) {
-        // A process leads once.
+        // A process becomes leader at most once.
         let _ = self.needed_volume.set(needed_volume);
     }
 
@@ -78,8 +80,8 @@ impl DiskMonitor {
         self.measure_and_renew(false);
     }
 
-    /// Measures the free space. `renew`: whether to allow more dead letters, because the earlier
-    /// ones are in the log by now.
+    /// Measures the free space. Set `renew` to grant a new dead-letter allowance, once the previous
+    /// one has had time to reach the message log.
     fn measure_and_renew(&self, renew: bool) {
         let own = match self.own_level() {
             Ok(level) => level,
@@ -133,7 +135,8 @@ impl DiskMonitor {
         }
     }
 
-    /// Returns the bytes by which the log can grow while it stays one reserve away from the alarm. Blocks for one `statvfs`.
+    /// Returns how much the message log can grow while staying one reserve clear of the alarm.
+    /// Blocks for one `statvfs`.
     pub(crate) fn spare_bytes(&self) -> u64 {
         let own = self.own_level().map_or(0, DiskLevel::spare_bytes);
         match self.follower_level() {
@@ -142,7 +145,7 @@ impl DiskMonitor {
         }
     }
 
-    /// Returns the space that the log has on all volumes that commits need. Blocks for one `statvfs`.
+    /// Returns the space available on every volume needed to commit. Blocks for one `statvfs`.
     pub(crate) fn common_space(&self) -> io::Result<Space> {
         let mut space = self.retention.space()?;
         if let Some((follower, level)) = self.follower_level() {
@@ -159,7 +162,8 @@ impl DiskMonitor {
         })
     }
 
-    /// Returns the needed volume of a follower, and the space that it has left with all records of this node.
+    /// Returns the smallest follower volume needed for a majority, and its free space once it has
+    /// caught up with this node.
     fn follower_level(&self) -> Option<(FollowerVolume, DiskLevel)> {
         let needed_volume = self.needed_volume.get()?;
         let follower = needed_volume()?;
@@ -193,7 +197,7 @@ impl DiskMonitor {
         loop {
             interval.tick().await;
             let monitor = self.clone();
-            // Fails only if the runtime is going away.
+            // Fails only if the runtime is shutting down.
             let _ = blocking::run(move || monitor.measure_and_renew(true)).await;
             if self.alarms.current().disk().is_some() {
                 request_checkpoint();
@@ -203,13 +207,14 @@ impl DiskMonitor {
 }
 
 impl DiskLevel {
-    /// A raised alarm ends a quarter above the reserve, so that it does not flicker.
+    /// Returns whether the alarm should be active. Once raised, it clears a quarter above the
+    /// reserve, to avoid flapping.
     fn is_low(self, is_raised: bool) -> bool {
         let margin = if is_raised { self.reserve / 4 } else { 0 };
         self.free < self.reserve.saturating_add(margin)
     }
 
-    /// Returns the free bytes that are more than one reserve away from the alarm.
+    /// Returns the free bytes beyond twice the reserve.
     pub(crate) fn spare_bytes(self) -> u64 {
         self.free.saturating_sub(self.reserve.saturating_mul(2))
     }
@@ -217,10 +222,10 @@ impl DiskLevel {
 
 /// Returns the number of bytes of dead letters that may be routed during a disk alarm.
 ///
-/// Dead letters have to continue, because the consumers of their next queues may be the ones that
-/// free disk space. They continue slowly, because a routed message uses space in both places until
-/// a checkpoint deletes the old one. The last quarter of the reserve stays free, so that the log
-/// can always begin another segment.
+/// Dead letters must keep flowing, because the consumers of their target queues may be the ones
+/// that free disk space. They are rate-limited, because a routed message uses space in both places
+/// until a checkpoint deletes the old one. The last quarter of the reserve stays free, so that the
+/// message log can always start another segment.
 fn dead_letter_allowance(available: u64, reserve: u64) -> u64 {
     available.saturating_sub(reserve / 4) / DEAD_LETTER_SPACE_SHARE
 }
@@ -237,7 +242,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// Returns the bytes that may be accepted before the alarm and written after it.
+    /// Returns how many bytes may already be accepted but not yet written when the alarm is raised.
     fn accepted_bytes(bounds: &LogSizes) -> u64 {
         let shards = usize::from(SHARDS.get()) * (bounds.waiting_bytes + bounds.inbox_bytes);
         (bounds.queue_bytes + shards) as u64

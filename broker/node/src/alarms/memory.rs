@@ -21,11 +21,13 @@ use crate::limits::{
     MEASUREMENTS_PER_LIMIT_READ, MEMORY_FILL_BYTES, MEMORY_INTERVAL, MEMORY_INTERVAL_MIN,
 };
 
-/// The minimum time between two warnings about the hard stop, which can begin with each large delivery.
+/// Minimum interval between hard stop warnings. Any large delivery can trigger the hard stop.
 const HARD_STOP_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The fields of `/proc/self/statm` with the resident pages, and with those among them that belong to files.
+/// Index of the resident page count in `/proc/self/statm`.
 const RESIDENT_FIELD: usize = 1;
+
+/// Index of the file-backed resident page count in `/proc/self/statm`.
 const SHARED_FIELD: usize = 2;
 
 /// Measures the process's memory and sets the memory alarm.
@@ -49,10 +51,10 @@ struct AlarmState {
 }
 
 impl MemoryMonitor {
-    /// Reads the memory limit and measures for the first time.
+    /// Reads the memory limit and takes the first measurement.
     ///
     /// # Errors
-    /// The memory limit or the used memory cannot be read.
+    /// The memory limit or the memory usage can't be read.
     pub(crate) fn new(
         alarms: Arc<Alarms>,
         watermark: MemoryWatermark,
@@ -140,7 +142,8 @@ impl MemoryMonitor {
         }
     }
 
-    /// Updates the alarm with the resident bytes. Returns its state before and now.
+    /// Passes a new measurement to the budget and updates the alarm. Returns the old and new alarm
+    /// states.
     fn update(&self, resident: u64) -> (AlarmState, AlarmState) {
         let backlog_reserve = self.alarms.levels.backlog_reserve.load(Ordering::Relaxed);
         let level = MemoryLevel {
@@ -223,7 +226,7 @@ pub(crate) fn resident_bytes() -> io::Result<u64> {
     read_resident_bytes(&File::open("/proc/self/statm")?, page_bytes)
 }
 
-/// Returns the resident memory that the kernel cannot reclaim, because no file contains it.
+/// Returns the resident memory that isn't file-backed, which the kernel can't reclaim.
 ///
 /// # Errors
 /// `/proc` is not mounted.
@@ -257,7 +260,7 @@ impl Alarms {
         level.watermark.saturating_sub(level.committed())
     }
 
-    /// Replaces one shard's part of the [backlog reserve](MemoryLevel::backlog_reserve).
+    /// Updates one shard's contribution to the [backlog reserve](MemoryLevel::backlog_reserve).
     pub(crate) fn replace_backlog_reserve(&self, before: u64, now: u64) {
         let total = &self.levels.backlog_reserve;
         total.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
@@ -278,7 +281,7 @@ impl Alarms {
 /// backlog without consumers would then keep even low-volume publishers blocked.
 fn next_state(level: MemoryLevel, before: AlarmState) -> AlarmState {
     let hard_stop = level.is_at_hard_stop();
-    // An active alarm ends a tenth below the watermark, so that it doesn't flicker.
+    // An active alarm clears a tenth below the watermark, to avoid flapping.
     let threshold = if before.low {
         level.watermark - level.watermark / 10
     } else {
@@ -290,8 +293,8 @@ fn next_state(level: MemoryLevel, before: AlarmState) -> AlarmState {
     }
 }
 
-/// Returns the time until the next measurement: half of the time in which [`MEMORY_FILL_BYTES`] a
-/// second would reach the next threshold.
+/// Returns the delay until the next measurement: half the time it would take to reach the next
+/// threshold at [`MEMORY_FILL_BYTES`] per second.
 fn measurement_pause(level: MemoryLevel, hard_stop: bool) -> Duration {
     let next = if hard_stop {
         level.limit

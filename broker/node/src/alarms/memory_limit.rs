@@ -1,10 +1,10 @@
-//! Finds the memory limit of this process: the smallest limit of its control groups (version 1 or
-//! 2) and of its settings. Without any, the process chooses a limit, because it shares the machine with others.
+//! Determines the process's memory limit: the lowest of its cgroup limits (v1 or v2) and its
+//! configured limit. If there is none, it picks a default that leaves memory for the rest of the
+//! machine.
 //!
-//! `/proc/self/cgroup` contains the process's group. `/proc/self/mountinfo` contains the mount
-//! point of the hierarchy and the group at its root. A container usually sees its own group as the
-//! root. A process of the host may be several groups below the root, and each of them may have a
-//! limit.
+//! `/proc/self/cgroup` names the process's cgroup, and `/proc/self/mountinfo` gives the hierarchy's
+//! mount point and root. A container usually sees its own cgroup as the root. A host process may be
+//! nested several levels deep, with a limit at any level.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -12,26 +12,29 @@ use std::sync::OnceLock;
 
 use warren_config::{MemoryConfig, MemoryWatermark};
 
-/// The value for "no limit" in version 1 is the maximum of the counter, rounded down to a page.
+/// cgroup v1 reports "no limit" as a huge number (the counter's maximum, rounded down to a page),
+/// so anything from this value up means unlimited.
 const NO_LIMIT_V1: u64 = 1 << 62;
 
-/// The limit of a pod without a limit, unless it requests more.
+/// Default limit for a pod that has no memory limit, unless its memory request is higher.
 const POD_BYTES: u64 = 1 << 30;
 
-/// The variable that Kubernetes sets in each container.
+/// Environment variable that Kubernetes sets in every container.
 const POD_VARIABLE: &str = "KUBERNETES_SERVICE_HOST";
 
-/// The variable with the container's memory request in bytes. The operator sets it with the downward API.
+/// Environment variable holding the container's memory request in bytes. The operator sets it
+/// through the downward API.
 const REQUEST_VARIABLE: &str = "POD_MEMORY_REQUEST";
 
-/// The settings of this process. The limit is needed in many places, also before the node exists.
+/// The memory settings. They are global because the limit is needed in many places, some of them
+/// before the node exists.
 static CONFIG: OnceLock<MemoryConfig> = OnceLock::new();
 
 /// A memory limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct MemoryLimit {
     pub(super) bytes: u64,
-    /// The source of the number, for the log.
+    /// Where the limit came from, for logging.
     pub(super) origin: &'static str,
 }
 
@@ -40,7 +43,7 @@ pub(super) struct MemoryLimit {
 struct Environment {
     host: u64,
     group: Option<u64>,
-    /// The memory request of a pod, or 0 if it is unknown. `None`: the process is not in a pod.
+    /// The pod's memory request (0 if unknown), or `None` outside a pod.
     pod_request: Option<u64>,
 }
 
@@ -98,7 +101,7 @@ impl Environment {
         }
     }
 
-    /// Returns the limit of a process that has none.
+    /// Returns the limit to assume when none is set.
     fn default_limit(self, watermark: MemoryWatermark) -> MemoryLimit {
         let default = match self.pod_request {
             Some(bytes) if bytes > POD_BYTES => {
@@ -110,7 +113,7 @@ impl Environment {
         let MemoryWatermark::Bytes(watermark) = watermark else {
             return default;
         };
-        // The watermark is then at its default of 60 %.
+        // Choose the limit so that the watermark is at its default of 60% of it.
         let needed = (watermark / 3).saturating_mul(5);
         if needed > default.bytes {
             return MemoryLimit::new(needed, "memory.high_watermark divided by 0.6");
@@ -163,7 +166,8 @@ pub(crate) struct SocketCounter {
 }
 
 impl SocketCounter {
-    /// Returns `None` if the process has no limit that includes its sockets. Version 1 counts them separately.
+    /// Returns `None` unless socket buffers count towards the process's limit. cgroup v1 accounts
+    /// for them separately.
     pub(crate) fn find() -> Option<Self> {
         Self::below(Path::new("/"))
     }
@@ -204,7 +208,8 @@ enum Version {
 }
 
 impl Hierarchy {
-    /// Returns the group with the smallest limit, from that of the process up to the mount.
+    /// Returns the cgroup with the lowest limit, searching from the process's own up to the mount
+    /// point.
     fn limiting_group(&self, root: &Path) -> Option<LimitingGroup> {
         let mounted_at = root.join(
             self.mounted_at

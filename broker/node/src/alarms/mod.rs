@@ -1,5 +1,5 @@
-//! Memory and disk alarms. During an alarm publishers are blocked (`connection.blocked`), and other
-//! clients continue.
+//! Memory and disk alarms, which block publishers (`connection.blocked`) while other clients carry
+//! on. Low-volume publishers are exempt from a memory alarm until memory nears the hard stop.
 //!
 //! ```text
 //!           at the watermark                at the hard stop (memory)
@@ -9,9 +9,9 @@
 //!    └── a tenth below the watermark (disk: a quarter above the reserve)
 //! ```
 //!
-//! A client gets one `connection.blocked` when the first alarm begins and one `connection.unblocked`
-//! when the last alarm ends. Connections that only consume are not affected, because their
-//! acknowledgements end the alarm.
+//! A client gets one `connection.blocked` when the first alarm is raised and one
+//! `connection.unblocked` when the last one clears. Connections that only consume are not affected,
+//! because their acknowledgements are what clears the alarm.
 
 mod allocator;
 pub(crate) mod disk;
@@ -35,7 +35,7 @@ pub struct AlarmSet {
     disk: Option<SystemTime>,
     /// Memory use is at the hard stop.
     hard_stop: bool,
-    /// Memory use would be at the hard stop with the backlog reserve.
+    /// Whether memory use plus the backlog reserve has reached the hard stop.
     is_committed: bool,
 }
 
@@ -55,7 +55,7 @@ impl AlarmSet {
         self.memory.is_some() && self.hard_stop
     }
 
-    /// Returns whether users with few publishes may continue, because there is some memory for them.
+    /// Returns whether low-volume publishers are exempt from the active alarms.
     pub(crate) fn spares_light_users(&self) -> bool {
         self.disk.is_none() && !self.is_hard_stop() && !self.is_committed
     }
@@ -82,10 +82,10 @@ pub struct Alarms {
     began: Instant,
 }
 
-/// The last measurements, in bytes.
+/// Latest readings that the alarms keep outside the memory budget. Sizes are in bytes.
 #[derive(Debug, Default)]
 struct Levels {
-    /// The sum over all shards. The next measurement picks it up.
+    /// The sum over all shards. The next measurement passes it to the budget.
     backlog_reserve: AtomicU64,
     /// Milliseconds from the node's start to the last measurement.
     measured_ms: AtomicU64,
@@ -137,8 +137,8 @@ impl Alarms {
             .saturating_sub(Duration::from_millis(load(&self.levels.measured_ms)))
     }
 
-    /// Returns the name of the follower whose volume causes the disk alarm. `None`: there is no alarm, or the volume of
-    /// this node causes it.
+    /// Returns the follower whose volume caused the disk alarm, or `None` if there is no alarm or
+    /// this node's own volume caused it.
     pub fn full_follower(&self) -> Option<String> {
         self.levels.full_follower.lock().clone()
     }
@@ -175,7 +175,7 @@ fn load(level: &AtomicU64) -> u64 {
     level.load(Ordering::Relaxed)
 }
 
-/// Returns the start time of an alarm that is on. A new alarm begins now.
+/// Returns an alarm's start time, keeping the existing one if it was already active.
 fn since(before: Option<SystemTime>, low: bool) -> Option<SystemTime> {
     low.then(|| before.unwrap_or_else(SystemTime::now))
 }

@@ -1,4 +1,4 @@
-//! Connections of the node to itself.
+//! In-process AMQP connections, for features such as shovels and the management API.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use crate::authentication::Authenticated;
 use crate::connections::info::ConnectionInfo;
 use crate::limits::INTERNAL_CLIENT_PIPE_BYTES;
 
-/// Connects a pipe. The broker serves its end like the socket of a client that has logged in as `user`. `peer`: the address of
-/// the client on whose behalf the node connects.
+/// Opens an in-process connection, which the broker treats like a client logged in as `user`.
+/// `peer` is the address of the client on whose behalf it is opened.
 pub fn connect_inside(
     server: &Arc<AmqpServer>,
     user: Authenticated,
@@ -25,8 +25,9 @@ pub fn connect_inside(
     connect(server, user, peer, false)
 }
 
-/// Like [`connect_inside`], for a client that acknowledges a fetched message for each one that it publishes. It may use the whole
-/// reserve of a full virtual host. Its messages go to the queue that it has declared last, and keep their exchange and routing key.
+/// Like [`connect_inside`], for a client that moves messages by acknowledging one for each that it
+/// publishes. It may use the whole reserve of a full virtual host. Its messages go to the queue it
+/// declared last, and keep their exchange and routing key.
 pub fn connect_mover(
     server: &Arc<AmqpServer>,
     user: Authenticated,

@@ -25,13 +25,13 @@ use crate::network::tls::ReloadableTls;
 /// Whether the AMQP ports serve their clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
-    /// They do.
+    /// Serve connections normally.
     Open,
-    /// They close each connection at once, so that its client tries its next address.
+    /// Close each connection immediately, so that the client tries its next address.
     Closed,
 }
 
-/// Accepts connections until the node stops. `tls`: `None` for a port without TLS.
+/// Accepts connections until the node shuts down. `tls` is `None` for a plaintext port.
 pub(crate) async fn listen(
     mut acceptor: Acceptor,
     tls: Option<Arc<ReloadableTls>>,
@@ -53,7 +53,7 @@ pub(crate) async fn listen(
     }
 }
 
-/// Starts the connection's task when fewer than [`HANDSHAKES`] connections are before their login.
+/// Waits for one of the [`HANDSHAKES`] pre-login slots, then spawns the connection's task.
 async fn admit(client: Client, tls: Option<&Arc<ReloadableTls>>, server: &Arc<AmqpServer>) {
     let Client {
         stream,
@@ -110,7 +110,8 @@ async fn serve_tls(
     }
 }
 
-/// A connection that has not opened a virtual host. Dropping this value ends its handshake.
+/// Holds a connection's pre-login slot until it opens a virtual host. Dropping the guard frees the
+/// slot.
 pub(crate) struct HandshakeGuard {
     server: Arc<AmqpServer>,
     /// Time of acceptance. TLS handshake and login together may take [`HANDSHAKE_MILLIS`].
@@ -120,7 +121,7 @@ pub(crate) struct HandshakeGuard {
 }
 
 impl HandshakeGuard {
-    /// Begins the handshake of a client, and limits its socket until the login.
+    /// Takes a pre-login slot for a client, and applies the pre-login limits to its socket.
     async fn begin(
         server: &Arc<AmqpServer>,
         connection: ConnectionId,
@@ -152,7 +153,7 @@ impl HandshakeGuard {
         }
     }
 
-    /// Ready when another connection has replaced this one, which then has to close.
+    /// Ready once this connection has been evicted from its slot and must close.
     pub(crate) fn poll_shed(&self, context: &Context<'_>) -> Poll<()> {
         self.place
             .as_ref()

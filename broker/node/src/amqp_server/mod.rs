@@ -43,21 +43,21 @@ pub use internal_connection::{connect_inside, connect_mover};
 pub use listener::Admission;
 pub(crate) use listener::listen;
 
-/// The read buffer has to hold the longest frame with its head and its end.
+/// The read buffer must fit the largest frame, including its header and end marker.
 const _: () = assert!(FRAME_MAX as usize + 16 <= INCOMPLETE_FRAME_BYTES);
 
-/// The settings, limits and channels that all AMQP connections use. Other features [connect](connect_inside) to it, and read its limits.
+/// Settings, limits and channels used by all AMQP connections. Other features use it to open
+/// [in-process connections](connect_inside) and to read its limits.
 pub struct AmqpServer {
-    // The ways of messages and declarations.
+    // Routing of messages and declarations.
     pub(crate) topology: Arc<ArcSwap<Topology>>,
-    /// The shards' inboxes by shard number. The first one belongs to the metadata, which does not
-    /// use it.
+    /// Shard inboxes, indexed by shard number. Index 0 is the metadata shard's and is unused.
     pub(crate) shards: Vec<InboxSender>,
     pub(crate) metadata: MetadataHandle,
     pub(crate) connections: Arc<Connections>,
     pub(crate) lease: Lease,
 
-    // The beginning and the end of connections.
+    // Connection setup and teardown.
     pub(crate) last_connection: AtomicU64,
     /// Connections that have not opened a virtual host.
     pub(crate) handshakes: Handshakes,
@@ -68,7 +68,7 @@ pub struct AmqpServer {
     pub(crate) heartbeat_secs: u16,
     /// The setting `rabbitmq_compatibility`.
     pub rabbitmq_version: RabbitMqVersion,
-    /// Addresses whose consumers get no new messages.
+    /// Pods and addresses whose consumers get no new messages.
     pub(crate) drains: Arc<Drains>,
     pub(crate) tasks: TaskTracker,
     pub(crate) stopping: Stopping,
@@ -79,15 +79,15 @@ pub struct AmqpServer {
     /// Maximum sizes of a message.
     pub message_limits: MessageLimits,
     pub(crate) alarms: Arc<Alarms>,
-    /// The publishes of each user, which the memory alarm depends on.
+    /// Publish volume per user, which decides who is exempt from a memory alarm.
     pub(crate) publish_volumes: PublishVolumes,
-    /// The limits of stored and published bytes of virtual hosts.
+    /// Storage quotas and publish rate limits of virtual hosts.
     pub(crate) quotas: Arc<VhostQuotas>,
     pub(crate) input_eviction: InputEviction,
     /// Keeps the output of busy consumers on disk.
     pub(crate) paging: Arc<Paging>,
 
-    // Reports.
+    // Observability.
     pub(crate) metrics: Metrics,
     pub(crate) statistics: Arc<Statistics>,
     /// The exporter of trace spans. `None` if traces are disabled.

@@ -1,4 +1,4 @@
-//! Commands to connections. Connections handle them even while their clients do not read.
+//! Out-of-band commands, which a connection handles even while its client isn't reading.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,22 +20,24 @@ pub enum ConnectionCommand {
     CloseForMemory(String),
     /// Free the memory of output that the client does not read.
     FreeUnread(UnreadOutput),
-    /// Return the messages that wait for the prefetch limit of a channel to their queues, because memory is low.
+    /// Requeue the deliveries held back by channel prefetch limits, because output memory is short.
     ReturnDeferred,
-    /// End the connection without a reply, because the follower that forwards it does not answer.
+    /// Drop the connection without a reply, because the follower that forwards it is unresponsive.
     Abandon,
-    /// Read the quota of the virtual host again, because it has changed, or has begun or ceased to block publishers.
+    /// Reload the virtual host's quota, because it changed or started or stopped blocking
+    /// publishers.
     ApplyQuota,
     /// Close the connection if its user or virtual host is among these.
     DeletedOwners(Arc<DeletedOwners>),
 }
 
-/// The limits of the node that a client exceeds with its unread output.
+/// Which of the node's limits a client's unread output exceeds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct UnreadOutput {
-    /// Others need its memory. The connection ends if the output cannot go to disk.
+    /// Its memory is needed. The connection is closed if the output can't be paged to disk.
     pub(crate) exceeds_bytes: bool,
-    /// Too many older connections have full sockets. This one ends after the send timeout, or during a memory alarm.
+    /// Too many connections have full sockets. This one is closed after the send timeout, or during
+    /// a memory alarm.
     pub(crate) exceeds_sockets: bool,
 }
 
@@ -46,8 +48,8 @@ pub struct DeletedOwners {
     pub(crate) vhosts: Vec<Arc<str>>,
 }
 
-/// Commands that wait for a connection. An empty queue needs little memory, because most
-/// connections never receive a command.
+/// A connection's pending commands. It is cheap when empty, because most connections never receive
+/// one.
 #[derive(Debug, Default)]
 pub(crate) struct CommandQueue {
     waiting: Mutex<Vec<ConnectionCommand>>,

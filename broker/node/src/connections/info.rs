@@ -1,4 +1,4 @@
-//! Information about connections that is readable without a request to their tasks.
+//! Connection details that can be read without asking the connection's task.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
@@ -14,7 +14,7 @@ use crate::authentication::Authenticated;
 use crate::network::client_id::{ClientId, PodUid};
 use crate::network::tls::CertificateNames;
 
-/// A connection from its acceptance to its end.
+/// Details of a connection, available from when it is accepted until it closes.
 #[derive(Debug)]
 pub struct ConnectionInfo {
     /// The number of the connection in this process.
@@ -23,14 +23,14 @@ pub struct ConnectionInfo {
     pub peer: SocketAddr,
     /// The node's address.
     pub local: SocketAddr,
-    /// The follower that forwards the client's bytes. `None`: the client is connected to this node.
+    /// The follower that forwards this client, or `None` if it is connected directly.
     pub(crate) via: Option<NodeId>,
     /// The time of acceptance, in milliseconds since the Unix epoch.
     pub connected_at_ms: u64,
     /// The result of the TLS handshake. `None` without TLS.
     pub tls: Option<TlsInfo>,
-    /// The user of the management API on whose behalf the node opened the connection. `None` for
-    /// connections of clients.
+    /// The user on whose behalf an in-process connection was opened, or `None` for an external
+    /// client.
     pub inside: Option<Authenticated>,
     /// True if the node opened the connection to move messages between queues of its virtual host.
     pub(crate) is_mover: bool,
@@ -41,13 +41,13 @@ pub struct ConnectionInfo {
     pub(crate) meter: Meter,
 }
 
-/// The virtual host of a connection and its user.
+/// The virtual host, user and memory account of a connection that has logged in.
 #[derive(Debug)]
 pub(crate) struct OpenedVhost {
     pub(crate) user: Arc<str>,
     pub(crate) vhost: Arc<str>,
     pub(crate) memory: Arc<Account>,
-    /// The part of the account that is set aside for TLS buffers.
+    /// Bytes of the account's charge that are reserved for TLS buffers.
     pub(crate) tls_bytes: u64,
 }
 
@@ -64,8 +64,7 @@ pub struct TlsInfo {
     pub(crate) certified_user: Option<Arc<str>>,
 }
 
-/// Counters of one socket. Only the connection's task updates them, except for the fields about
-/// memory.
+/// A connection's counters and status flags. Only its own task updates the traffic counters.
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
     received_bytes: AtomicU64,
@@ -75,7 +74,7 @@ pub(crate) struct Meter {
     unsent_bytes: AtomicU64,
     /// Whether deliveries are waiting for the prefetch limit of a channel.
     has_deferred: AtomicBool,
-    /// Checks for unread output since the client has last read.
+    /// Number of unread-output checks since the client last read.
     unread_checks: AtomicU32,
     /// The connection was told to close, because it uses too much memory.
     is_closing: AtomicBool,
@@ -140,7 +139,7 @@ impl ConnectionInfo {
         self.memory().map_or(0, |account| account.charged(class))
     }
 
-    /// Offers the connection for eviction, grouped with the others of its user and virtual host.
+    /// Returns the connection as an eviction candidate, grouped by virtual host and user.
     pub(crate) fn candidate(&self, weight: u64) -> Candidate<(&str, &str), &Self> {
         Candidate {
             group: (self.vhost(), self.user()),
@@ -176,7 +175,8 @@ impl ConnectionInfo {
         }
     }
 
-    /// Returns false for shovels and requests to the management API. They can have the address of a drained application.
+    /// Returns false for in-process connections (shovels and management API requests), which may
+    /// have the same address as a drained application.
     pub(crate) fn can_be_drained(&self) -> bool {
         self.inside.is_none()
     }
@@ -192,7 +192,7 @@ impl ConnectionInfo {
     /// Returns the connection's name in RabbitMQ's format.
     pub fn name(&self) -> String {
         match self.inside {
-            // The connections of shovels have no ports that would make their names differ.
+            // In-process connections have no port to make their names unique.
             Some(_) => format!("{} -> internal-{}", self.peer, self.id.0),
             None => format!("{} -> {}", self.peer, self.local),
         }
@@ -219,7 +219,8 @@ impl Meter {
         self.unread_checks.store(0, Ordering::Relaxed);
     }
 
-    /// Checks for unread output. Returns the number of earlier checks since the client has last read.
+    /// Counts an unread-output check. Returns the number of earlier checks since the client last
+    /// read.
     pub(crate) fn check_unread(&self) -> u32 {
         self.unread_checks.fetch_add(1, Ordering::Relaxed)
     }
@@ -262,8 +263,8 @@ fn add(count: &AtomicU64, more: u64) {
 }
 
 impl TlsInfo {
-    /// Reads the result of a handshake. `None`: the handshake is not complete. `login_from`: the
-    /// part of a client certificate that is the user name, if certificates can log in.
+    /// Extracts the result of a TLS handshake, or returns `None` if it is incomplete. `login_from`
+    /// selects the certificate field that holds the user name, if certificate login is enabled.
     pub(crate) fn of(
         connection: &rustls::CommonState,
         login_from: Option<CertificateLogin>,

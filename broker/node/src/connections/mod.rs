@@ -28,7 +28,7 @@ use crate::throttling::rate_limiter::ByteRateLimiter;
 pub use commands::ConnectionCommand;
 pub(crate) use commands::{CommandQueue, DeletedOwners, UnreadOutput};
 
-/// A message to a connection. The connection receives it when its client has read enough of the
+/// A message for a connection's task, which receives it only once the client has read enough of its
 /// earlier output.
 #[derive(Debug)]
 pub(crate) enum ConnectionMessage {
@@ -36,18 +36,19 @@ pub(crate) enum ConnectionMessage {
     Events {
         shard: ShardId,
         events: Vec<Event>,
-        /// The memory of the deliveries. It is boxed because each connection preallocates 32 messages.
+        /// The memory charge for the deliveries. Boxed because each connection preallocates 32
+        /// messages.
         charge: Option<Box<Charge>>,
     },
     /// A direct reply from any connection.
     Reply(Box<DirectReply>, Option<Charge>),
 }
 
-/// The open connections. Shards and other connections reach them here.
+/// The registry through which shards and connections reach open connections.
 ///
-/// Their channels are unbounded, because other limits apply to their contents: prefetch windows to
-/// deliveries, the limit of unconfirmed publishes to confirms, one request at a time to answers
-/// (see `warren_core::limits`), and the memory for output to replies.
+/// The channels are unbounded because their contents are bounded elsewhere: deliveries by prefetch
+/// windows, confirms by the limit on unconfirmed publishes, answers by allowing one request at a
+/// time (see `warren_core::limits`), and direct replies by the output budget.
 #[derive(Debug, Default)]
 pub struct Connections {
     live: RwLock<HashMap<ConnectionId, ConnectionEntry>>,
@@ -56,7 +57,7 @@ pub struct Connections {
     opened: Mutex<OpenCounts>,
     /// Limits the output that clients have not read.
     pub(crate) output_memory: OutputMemory,
-    /// The number of bytes that one user may send in a second.
+    /// The per-user rate limit on incoming bytes.
     user_bytes_per_second: Option<u64>,
 }
 
@@ -82,13 +83,13 @@ pub(crate) struct OpenConnection {
     pub(crate) rate: Option<Arc<ByteRateLimiter>>,
 }
 
-/// The sending ends of a connection.
+/// The sending halves of a connection's channels.
 #[derive(Debug)]
 struct ConnectionEntry {
     messages: UnboundedSender<ConnectionMessage>,
     commands: Arc<CommandQueue>,
     waiting: ReplyBudget,
-    /// True after the first dropped reply, which is the only one in the log.
+    /// Set once a direct reply has been dropped, so that only the first drop is logged.
     has_lost_reply: AtomicBool,
     /// `None` for a task of the node itself.
     facts: Option<Arc<ConnectionInfo>>,
@@ -104,7 +105,7 @@ impl ConnectionEntry {
     }
 }
 
-/// The receiving ends of a connection.
+/// The receiving halves of a connection's channels.
 #[derive(Debug)]
 pub(crate) struct ConnectionInbox {
     pub(crate) messages: UnboundedReceiver<ConnectionMessage>,
@@ -117,7 +118,8 @@ pub(crate) struct ConnectionInbox {
 pub(crate) struct ReplyBudget(Arc<AtomicUsize>);
 
 impl ReplyBudget {
-    /// Adds a reply if the earlier ones have less than `limit` bytes. The last reply may exceed it.
+    /// Counts a reply if the pending ones total less than `limit` bytes, so the last one may
+    /// overshoot. Returns whether it was counted.
     fn add(&self, bytes: usize, limit: usize) -> bool {
         let has_room = self.0.load(Ordering::Relaxed) < limit;
         if has_room {
@@ -132,8 +134,9 @@ impl ReplyBudget {
     }
 }
 
-/// Returns whether a reply of `bytes` may become output while `room` bytes of all output are free. The last large reply may
-/// exceed them. `CC` can name a thousand connections, and each of them encodes its own copy.
+/// Returns whether a direct reply of `bytes` may be queued when `room` bytes of the output budget
+/// are left. The last large reply may overshoot. The check matters because `CC` can name a thousand
+/// connections, each of which encodes its own copy.
 fn fits_output(bytes: usize, room: u64) -> bool {
     bytes <= UNSENT_BYTES_MIN || room > 0
 }
@@ -226,13 +229,13 @@ impl Connections {
         }
     }
 
-    /// Returns the origin of a connection, or `None` if the connection is gone or belongs to the node.
+    /// Returns a connection's pod or address, or `None` if it is closed or belongs to the node.
     pub fn client(&self, connection: ConnectionId) -> Option<ClientId> {
         let live = self.live.read();
         Some(live.get(&connection)?.facts.as_ref()?.client())
     }
 
-    /// Returns the connections that a drain of a pod or an address concerns.
+    /// Returns the connections affected by draining a pod or address.
     pub fn of_client(&self, client: &ClientId) -> Vec<ConnectionId> {
         let live = self.live.read();
         let theirs = live.iter().filter(|(_, entry)| {
@@ -263,7 +266,7 @@ impl Connections {
             .sum()
     }
 
-    /// Ends the connections that other nodes than `followers` forward.
+    /// Drops forwarded connections whose follower isn't in `followers`.
     pub(crate) fn retain_forwarded(&self, followers: &[NodeId]) {
         let live = self.live.read();
         for entry in live.values() {
@@ -274,7 +277,7 @@ impl Connections {
         }
     }
 
-    /// Lets the connections of a virtual host read its quota again.
+    /// Tells a virtual host's connections to reload its quota.
     pub(crate) fn notify_quota(&self, vhost: &str) {
         for entry in self.live.read().values() {
             if entry
@@ -287,7 +290,7 @@ impl Connections {
         }
     }
 
-    /// Notifies the connections of all clients of deleted users and virtual hosts.
+    /// Tells all client connections which users and virtual hosts were deleted.
     pub(crate) fn notify_deleted(&self, deleted: DeletedOwners) {
         if deleted.users.is_empty() && deleted.vhosts.is_empty() {
             return;
@@ -335,11 +338,11 @@ impl Connections {
         }
     }
 
-    /// Counts a new connection of a user and a virtual host if `check` accepts the current counts.
-    /// The counts stay locked in between. Without `vhost`, the connection counts only for its user.
+    /// Counts a new connection if `check` accepts the current counts, atomically with the check. If
+    /// `vhost` is `None`, the connection counts only against its user.
     ///
     /// # Errors
-    /// The error of `check`.
+    /// Returns the error from `check`.
     pub(crate) fn open(
         connections: &Arc<Self>,
         user: &str,

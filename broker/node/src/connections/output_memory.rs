@@ -22,13 +22,13 @@ use crate::limits::{
     FULL_READ_BYTES, MEMORY_PER_BUSY_CONSUMER, UNREAD_CHECKS, UNSENT_BYTES, UNSENT_BYTES_MIN,
 };
 
-/// Returns the output that buffers and large messages may fill. The other half of the capacity is
-/// kept for small deliveries, so that slow clients can't stop all consumers.
+/// Returns how much of the output budget buffers and large messages may use. The other half is kept
+/// for small deliveries, so that slow clients can't stall all consumers.
 pub(crate) fn soft_limit(usage: Usage) -> u64 {
     usage.capacity / 2
 }
 
-/// Returns the number of checks that a client may pass without a read.
+/// Returns how many checks a client may go without reading before it counts as stalled.
 pub(crate) fn allowed_unread_checks(alarms: AlarmSet) -> u32 {
     if alarms.is_hard_stop() {
         1
@@ -37,7 +37,7 @@ pub(crate) fn allowed_unread_checks(alarms: AlarmSet) -> u32 {
     }
 }
 
-/// The rules for the class [`Class::Output`].
+/// Enforces the memory budget for [`Class::Output`].
 #[derive(Debug, Default)]
 pub(crate) struct OutputMemory(pub(super) Arc<Budget>);
 
@@ -87,7 +87,7 @@ impl OutputMemory {
 
     /// Asks connections to give up output that isn't moving. Call this once per [`UNREAD_INTERVAL`].
     pub(crate) fn reclaim(&self, connections: &Connections, alarms: AlarmSet) {
-        // If so, large messages may be waiting.
+        // Above half of the soft limit, large messages may be waiting for memory.
         let is_half_full = self.is_half_full();
         let mut all = connections.all();
         all.sort_unstable_by_key(|connection| std::cmp::Reverse(connection.id));

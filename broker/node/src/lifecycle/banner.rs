@@ -1,4 +1,4 @@
-//! The summary that a node prints for a person once its ports are open.
+//! The human-readable summary that a node prints once its ports are open.
 
 use std::fmt::Write;
 use std::path;
@@ -54,7 +54,7 @@ fn urls(config: &Config, ports: &Ports) -> Vec<(&'static str, String)> {
     ];
     let mut urls = Vec::new();
     for (service, label, scheme, path) in services {
-        // Without this listener, the HTTP port serves only the commands on this host.
+        // Without this listener, the HTTP port serves only local CLI commands.
         if service == Service::Management && config.listeners.management.is_none() {
             continue;
         }

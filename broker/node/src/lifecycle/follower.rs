@@ -1,4 +1,4 @@
-//! A member of a cluster, until it leads.
+//! Runs a cluster member as a follower until it becomes leader.
 
 use std::future::pending;
 use std::net::SocketAddr;
@@ -34,7 +34,7 @@ use crate::observability::metrics::Metrics;
 use crate::statistics::node::NodeProbe;
 use crate::statistics::resources::NodeResources;
 
-/// A node that copies the log of the cluster's leader.
+/// A node that replicates the leader's message log.
 pub(super) struct Follower<'a> {
     pub(super) config: &'a Config,
     /// The section `[cluster]`.
@@ -45,7 +45,7 @@ pub(super) struct Follower<'a> {
     pub(super) clock: Clock,
 }
 
-/// The parts of a former follower that a leader continues to use.
+/// What a newly elected leader keeps from its time as a follower.
 pub(super) struct FormerFollower {
     pub(super) cluster: Cluster,
     pub(super) pages: MetricsPorts,
@@ -54,15 +54,16 @@ pub(super) struct FormerFollower {
 /// The metrics ports of a follower, which stay open when it leads.
 pub(super) struct MetricsPorts {
     pub(super) servers: Vec<HttpServer>,
-    /// Selects the pages of these servers.
+    /// The router behind these servers, which is replaced on becoming leader.
     pub(super) router: MetricsRouter,
 }
 
 impl Follower<'_> {
-    /// Serves the ports as a follower until this node leads, and replays the log into `state`.
+    /// Serves the ports as a follower until this node is elected, then replays the message log into
+    /// `state`.
     ///
     /// # Errors
-    /// The port for other nodes cannot be bound, the log is damaged, or the process has to start again
+    /// The inter-node port can't be bound, the message log is corrupt, or the process must restart
     /// ([`MustRestart`], [`MustRecover`]).
     pub(super) async fn lead(
         self,
@@ -108,7 +109,7 @@ impl Follower<'_> {
         let forwarder =
             nodes.forwarder(self.metrics, self.settings.clone(), process_memory_limit()?);
         let recovery = Arc::clone(&nodes.recovery);
-        // Signals, probes and clients do not wait for the log, which blocks its own task.
+        // Log I/O blocks, so give it its own task to keep signals, probes and clients responsive.
         let copying = tokio::spawn(copy_log(self.config.clone(), self.settings, nodes, state));
         let (cluster, opened, state) = tokio::select! {
             led = AbortOnDropHandle::new(copying) => led??,
@@ -132,13 +133,13 @@ impl Follower<'_> {
     }
 }
 
-/// Gives commands on this host access to the management API of each leader.
+/// Keeps local CLI commands supplied with a token for the current leader's management API.
 async fn keep_local_access(
     mut node: watch::Receiver<Option<Arc<LocalNode>>>,
     addresses: Vec<SocketAddr>,
     data_dir: &Path,
 ) -> ! {
-    // The token of an earlier process is worthless.
+    // A token left by a previous process is no longer valid.
     LocalAccess::remove(data_dir);
     let node = match node.wait_for(Option::is_some).await {
         Ok(node) => node.clone(),
@@ -153,7 +154,8 @@ async fn keep_local_access(
     pending().await
 }
 
-/// Time between two checks whether the log is open, so that its volume can be measured.
+/// How often a starting follower checks whether the message log is open, so that it can measure the
+/// volume.
 const START_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Reports memory, disk space and ports to the leader, for its disk alarm and its management API.
@@ -180,7 +182,8 @@ async fn report_resources(
     }
 }
 
-/// Joins the cluster if necessary, copies the leader's log until this node leads, and replays the log into `state`.
+/// Joins the cluster if necessary, replicates the leader's message log until this node is elected,
+/// and replays it into `state`.
 async fn copy_log(
     config: Config,
     settings: watch::Receiver<ClusterConfig>,
@@ -193,7 +196,7 @@ async fn copy_log(
         if !matches!(error.downcast_ref(), Some(OpenError::Corrupt { .. })) {
             return Err(error);
         }
-        // At its start, a node repairs its log with the others.
+        // Restart, because a node repairs its log from its peers at startup.
         warn!(
             error = format!("{error:#}"),
             "this node was elected, but its message log is corrupt; restarting to repair it"

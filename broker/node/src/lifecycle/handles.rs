@@ -1,4 +1,4 @@
-//! The handles of a node whose tasks run.
+//! Handles to the parts of a running node.
 
 use std::sync::Arc;
 
@@ -25,41 +25,42 @@ use crate::overload::vhost_quotas::VhostQuotas;
 use crate::shard::drains::Drains;
 use crate::statistics::Statistics;
 
-/// The handles that a node offers. The code that starts a feature clones the few that the feature uses, and keeps no others.
+/// Handles to the parts of a running node. Code that starts a feature clones only the ones that the
+/// feature needs.
 ///
-/// It is neither `Clone` nor shared, so no task can hold it.
+/// The struct is deliberately not `Clone`, so that no task can hold all of them.
 pub struct Handles {
     /// The latest snapshot of the topology.
     pub topology: Arc<ArcSwap<Topology>>,
     /// Changes the topology.
     pub metadata: MetadataHandle,
-    /// Changes whenever the topology may have other shovels, another migration or other global parameters.
+    /// Signalled whenever shovels, the migration or global parameters may have changed.
     pub shovel_changes: watch::Sender<()>,
-    /// Serves AMQP connections, also those inside this process.
+    /// Serves AMQP connections, including in-process ones.
     pub amqp: Arc<AmqpServer>,
     /// The open AMQP connections.
     pub connections: Arc<Connections>,
     /// Checks credentials, and hashes passwords.
     pub authentication: Arc<Authenticator>,
-    /// Addresses whose consumers get no new messages.
+    /// Pods and addresses whose consumers get no new messages.
     pub drains: Arc<Drains>,
-    /// The memory and disk alarms.
+    /// The memory and disk alarms, and the memory budget.
     pub alarms: Arc<Alarms>,
-    /// The limits of stored and published bytes of virtual hosts.
+    /// Storage quotas and publish rate limits of virtual hosts.
     pub quotas: Arc<VhostQuotas>,
-    /// Counters, gauges and problems.
+    /// Counters, gauges and health issues.
     pub metrics: Metrics,
     /// Collects the statistics of queues and connections.
     pub statistics: Arc<Statistics>,
     /// The time of day that shards use.
     pub clock: Clock,
-    /// The time in which clients could not reach this node.
+    /// How long clients have been unable to reach this node.
     pub(crate) downtime: Downtime,
     /// All addresses on which the node listens.
     pub listening: Vec<ListeningPort>,
     /// The cluster that this node leads.
     pub cluster: ClusterHandle,
-    /// The files of the log.
+    /// The message log's files.
     pub log: Retention<FileDisk>,
     /// The records that checkpoints keep for a backup.
     pub backup_needs: BackupNeeds,
@@ -68,7 +69,7 @@ pub struct Handles {
 }
 
 impl Handles {
-    /// Returns the metrics of single virtual hosts. The caller authorises the request.
+    /// Returns the source of per-virtual-host metrics. The caller must authorize each request.
     pub fn vhost_metrics(&self) -> VhostMetrics {
         VhostMetrics(self.monitoring(&MetricsConfig::default()))
     }

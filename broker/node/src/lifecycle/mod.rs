@@ -1,5 +1,5 @@
-//! The node: recovers its state from the log, starts its tasks, opens its ports, and stops them
-//! again. Only this module knows all tasks, and gives each one its handles.
+//! Node startup and shutdown: recovering state from the message log, starting tasks, opening ports,
+//! and stopping them again. This is the only module that knows every task and wires them together.
 
 mod banner;
 mod follower;
@@ -27,43 +27,45 @@ use reload::ReloadedSettings;
 pub use handles::Handles;
 pub use startup::{Recovered, Startup, raise_file_limit};
 
-/// A node whose tasks run.
+/// A running node.
 pub struct Node {
     handles: Handles,
     writer: LogWriter,
-    /// The settings at the start.
+    /// The configuration at startup.
     config: Config,
-    /// The settings that change while the node runs.
+    /// The settings that are reloaded at runtime.
     settings: ReloadedSettings,
     ports: Ports,
     /// Empty before [`serve`](Self::serve).
     servers: Servers,
-    /// `None`: the node was no follower, or `servers` has the servers of these ports.
+    /// Metrics servers inherited from the follower phase. `None` if there was none, or once they
+    /// have moved to `servers`.
     follower_pages: Option<MetricsPorts>,
     tls: PortsTls,
-    /// The task that reloads certificates. `None`: there are none.
+    /// The task that reloads certificates, if TLS is configured.
     reloading: Option<JoinHandle<()>>,
     /// The task that reloads the configuration file.
     following: JoinHandle<()>,
-    /// The cluster that this node leads. `None`: there are no other nodes.
+    /// The cluster that this node leads, or `None` for a standalone node.
     cluster: Option<Cluster>,
 }
 
 impl Node {
-    /// Returns the handles from which features take theirs.
+    /// Returns the node's handles, for features to clone the ones they need.
     pub fn handles(&self) -> &Handles {
         &self.handles
     }
 
-    /// Starts a task that ends when the node [stops](Handles::stopping). The shutdown waits for it as for a connection.
+    /// Spawns a task that must exit when the node [stops](Handles::stopping). Shutdown waits for it
+    /// as it does for a connection.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.handles.amqp.tasks.spawn(task);
     }
 
-    /// Waits for work whose records have to be committed.
+    /// Runs `work` that depends on records being committed.
     ///
     /// # Errors
-    /// The leadership has ended, so the work would never be complete.
+    /// The node lost leadership, so the work could never complete.
     pub async fn while_leading<T>(&self, work: impl Future<Output = T>) -> Result<T, MustRestart> {
         match &self.cluster {
             Some(cluster) => cluster.while_leading(work).await,
@@ -71,8 +73,8 @@ impl Node {
         }
     }
 
-    /// Waits until this node does not lead its cluster any more. Then call [`abandon`](Self::abandon) and start
-    /// the process again. Never returns for a node without others.
+    /// Waits until this node loses leadership. The caller should then call
+    /// [`abandon`](Self::abandon) and restart the process. Never returns on a standalone node.
     pub async fn resigned(&self) {
         match &self.cluster {
             Some(cluster) => cluster.resigned().await,
@@ -80,8 +82,8 @@ impl Node {
         }
     }
 
-    /// Waits until the process has to start again: an administrator wants another node to lead, or
-    /// the configuration file makes this node a member of a cluster, or a node without others. Then call
+    /// Waits until the process must restart, either for a requested leadership transfer or because
+    /// the configuration switched between standalone and clustered. The caller should then call
     /// [`stop_to_restart`](Self::stop_to_restart).
     pub async fn restart_requested(&self) {
         tokio::select! {
@@ -99,7 +101,8 @@ impl Node {
         }
     }
 
-    /// Waits until the configuration file has a section `[cluster]`, or none for a member without others.
+    /// Waits until `[cluster]` is added to the configuration file, or is removed while this node is
+    /// the only member.
     async fn cluster_section_changed(&self) {
         let mut has_section = self.settings.has_cluster.clone();
         loop {

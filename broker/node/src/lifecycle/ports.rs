@@ -1,5 +1,5 @@
-//! The node's ports. The node binds them before any other step, so that it reports an unusable
-//! address at once, and serves them after recovery.
+//! The node's listening ports. They are bound first, so that an unusable address is reported
+//! immediately, and served after recovery.
 
 use std::future::pending;
 use std::net::SocketAddr;
@@ -24,13 +24,13 @@ use crate::network::port::{ListeningPort, Service, bind};
 use crate::network::tls::ReloadableTls;
 use crate::observability::metrics::Metrics;
 
-/// The ports of a node. Each one waits for its server.
+/// Ports that are bound and waiting for their servers to start.
 pub(super) struct Ports {
     ports: Vec<Port>,
     addresses: Vec<(Service, SocketAddr)>,
-    /// Set if the HTTP port of the management API serves only commands on this host.
+    /// Whether the management HTTP port serves only local CLI commands.
     is_management_closed: bool,
-    /// Connects other nodes with the servers of these ports.
+    /// Passes connections forwarded by other nodes to these ports' servers.
     pub(super) clients: ClientSenders,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct PortsTls {
 }
 
 impl PortsTls {
-    /// Returns the settings for a port. `None`: it has no TLS.
+    /// Returns the TLS settings for a port, or `None` if it is plaintext.
     fn of(&self, service: Service) -> Option<Arc<ReloadableTls>> {
         match service {
             Service::Amqps => self.amqps.clone(),
@@ -115,9 +115,9 @@ impl Ports {
         let is_first = !self.ports.iter().any(|port| port.service == service);
         self.addresses.push((service, listener.local_addr()?));
         let acceptor = match service {
-            // Kubernetes sends its probes to this port, so a flood of connections must not
-            // block them. The server always has a slot for a new connection, and a connection
-            // without TLS is cheap.
+            // No rate limit here, or a connection flood could block Kubernetes probes. This is safe
+            // because the server always makes a slot for a new connection, and plaintext
+            // connections are cheap.
             Service::Metrics => Acceptor::unlimited(listener, metrics.clone()),
             Service::Amqp | Service::Amqps => {
                 Acceptor::new(listener, accept, metrics.clone()).with_proxies(&accept.proxy_sources)
@@ -169,8 +169,8 @@ impl Ports {
             .collect()
     }
 
-    /// Forwards the clients of all other ports to the leader of the cluster. Drop the future to stop this; the ports stay
-    /// open.
+    /// Forwards clients on all non-metrics ports to the leader. Dropping the future stops
+    /// forwarding but leaves the ports open.
     pub(super) async fn forward(&mut self, forwarder: &Forwarder) -> ! {
         let ports = self.ports.iter_mut();
         join_all(ports.map(async |Port { service, acceptor }| {
@@ -182,7 +182,7 @@ impl Ports {
         pending().await
     }
 
-    /// Starts the servers of all other ports.
+    /// Starts the AMQP and management servers.
     pub(super) fn serve(
         &mut self,
         tls: &PortsTls,
@@ -210,7 +210,8 @@ impl Ports {
     }
 }
 
-/// Returns the memory limit of the process. If it cannot be read, the memory monitor ends the start with the reason.
+/// Returns the process's memory limit. Errors are ignored here because the memory monitor reports
+/// them and aborts startup.
 fn memory_limit() -> u64 {
     process_memory_limit().unwrap_or(u64::MAX)
 }

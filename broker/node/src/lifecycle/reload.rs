@@ -20,11 +20,11 @@ use crate::observability::metrics::Metrics;
 #[derive(Debug, Clone)]
 pub(super) struct ReloadedSettings {
     pub(super) authentication: watch::Receiver<AuthenticationConfig>,
-    /// The last section `[cluster]`. Only its nodes and its compression change.
+    /// The latest `[cluster]` section. Only some of its settings are reloaded.
     pub(super) cluster: watch::Receiver<ClusterConfig>,
     /// True if the file has a section `[cluster]`.
     pub(super) has_cluster: watch::Receiver<bool>,
-    /// The section `[restore]`, which has no effect after the data directory is filled.
+    /// The `[restore]` section, which has no effect once the data directory is populated.
     pub(super) restore: watch::Receiver<Option<RestoreConfig>>,
 }
 
@@ -34,7 +34,8 @@ pub(super) struct ConfigWatcher {
     sources: Arc<Sources>,
     /// The settings in use.
     current: Config,
-    /// The content of the file at the last poll, to report each change once. `None`: before the first poll.
+    /// The file's contents at the last poll, so that each change is reported once. `None` before
+    /// the first poll.
     seen: Option<Result<Vec<u8>, String>>,
     /// Changed sections that apply after a restart.
     waiting: Vec<String>,
@@ -47,7 +48,7 @@ pub(super) struct ConfigWatcher {
 }
 
 impl ConfigWatcher {
-    /// `current`: the settings that the node was started with, from these sources.
+    /// Creates a watcher. `current` is the configuration loaded from `sources` at startup.
     pub(super) fn new(sources: Sources, current: Config, metrics: Metrics) -> Self {
         let cluster = current.cluster.clone();
         Self {
@@ -106,7 +107,7 @@ impl ConfigWatcher {
         });
         match looked.await {
             Ok((found, loaded)) => {
-                // The file was readable only the first time. The next poll tries again.
+                // If the second read of the file failed, retry at the next poll.
                 let is_half_read =
                     found.is_ok() && matches!(loaded, Some(Err(ConfigError::Read { .. })));
                 self.seen = if is_half_read { None } else { Some(found) };
@@ -155,8 +156,8 @@ impl ConfigWatcher {
         changes
     }
 
-    /// Applies the reloadable cluster settings. A node whose file gets or loses the section starts again, and then
-    /// applies all settings.
+    /// Applies the reloadable cluster settings. Adding or removing the section restarts the node,
+    /// which applies the rest.
     fn apply_cluster(&mut self, next: Option<&ClusterConfig>) -> Option<String> {
         let change = match (&mut self.current.cluster, next) {
             (None, None) => return None,
@@ -212,8 +213,8 @@ fn sections_that_differ(one: &Config, other: &Config) -> Vec<String> {
         .collect()
 }
 
-/// Returns all settings except `cluster.bootstrap`. It is removed after the first start of a cluster, which needs no
-/// restart.
+/// Returns the settings to compare when deciding whether a restart is needed. This omits
+/// `cluster.bootstrap`, which is removed after a cluster's first start.
 fn restart_settings(config: &Config) -> Table {
     let mut settings = Table::try_from(config).unwrap_or_default();
     if let Some(cluster) = settings.get_mut("cluster").and_then(Value::as_table_mut) {

@@ -1,4 +1,4 @@
-//! Stops a node.
+//! Shuts a node down gracefully.
 
 use std::time::Duration;
 
@@ -14,13 +14,14 @@ use crate::mailbox::dead_letter_flush::{flush, sending_queues};
 use crate::mailbox::inbox::{ShardMessage, ShardStopped};
 use crate::network::http::server::HttpServer;
 
-/// Time for client connections to close when another node takes over, or this one starts again.
+/// How long client connections get to close during a leader change or restart.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Time for the last dead letters of a leader. Clients wait for the next one meanwhile.
+/// How long a stopping leader spends flushing dead letters. It is short because clients are waiting
+/// for the next leader.
 const LEADER_DEAD_LETTER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time for the last upload.
+/// Timeout for the final backup upload at shutdown.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 async fn complete_backup(end: Instant, flush_backup: impl Future<Output = bool>) {
@@ -32,32 +33,35 @@ async fn complete_backup(end: Instant, flush_backup: impl Future<Output = bool>)
 }
 
 impl Node {
-    /// Closes all client connections at once, because another node may serve clients now.
+    /// Closes all client connections immediately, because another node may now be leader.
     ///
-    /// `flush_backup`: as for [`Self::stop`]. The other nodes may have stopped, so that no leader follows.
+    /// `flush_backup` is as in [`Self::stop`]. It still runs, since the other nodes may have
+    /// stopped and there may be no next leader.
     pub async fn abandon(&self, flush_backup: impl Future<Output = bool>) {
         self.close_connections(TAKE_OVER_TIMEOUT).await;
         complete_backup(Instant::now() + BACKUP_TIMEOUT, flush_backup).await;
     }
 
-    /// Stops the node.
+    /// Shuts the node down gracefully.
     ///
-    /// `/readyz` fails at once, the node accepts no more connections, and clients receive
-    /// `connection.close` with code 320. The node then completes its log. This takes at most
-    /// `shutdown.grace`, unless the disk does not respond.
+    /// `/readyz` fails immediately, new connections are no longer accepted, and clients receive
+    /// `connection.close` with code 320. The node then flushes its message log. This takes at most
+    /// `shutdown.grace`, unless the disk is unresponsive.
     ///
-    /// `flush_backup` copies the last records, and returns whether it has. It has up to five seconds.
+    /// `flush_backup` gets up to five seconds to upload the last records, and returns whether it
+    /// succeeded.
     pub async fn stop(self, flush_backup: impl Future<Output = bool>) {
         let patience = match &self.cluster {
             // Clients should soon connect to the next leader.
             Some(_) => TAKE_OVER_TIMEOUT,
-            // The log gets the other half of the time.
+            // Leave the other half for flushing the message log.
             None => self.config.shutdown.grace() / 2,
         };
         self.stop_after(patience, flush_backup).await;
     }
 
-    /// [Stops](Self::stop) the node to start it again at once. Clients can connect again soon.
+    /// [Stops](Self::stop) the node for an immediate restart, waiting only briefly for clients so
+    /// that they can reconnect soon.
     pub async fn stop_to_restart(self, flush_backup: impl Future<Output = bool>) {
         let has_no_others = self.cluster.is_none();
         let data_dir = self.config.data_dir.clone();
@@ -72,7 +76,7 @@ impl Node {
         }
     }
 
-    /// `patience`: the time for clients to close their connections.
+    /// Stops the node, giving clients `patience` to close their connections.
     async fn stop_after(self, patience: Duration, flush_backup: impl Future<Output = bool>) {
         info!("stopping");
         let end = Instant::now() + self.config.shutdown.grace();
@@ -122,11 +126,12 @@ impl Node {
         LocalAccess::remove(&self.config.data_dir);
         // Blocks for at most one sync. No other task is running.
         self.writer.close();
-        // The log is complete now, so the next leader can have all records.
+        // The message log is now final, so the next leader can get every record.
         if let Some(cluster) = &self.cluster {
             cluster.hand_over().await;
         }
-        // This comes after the hand-over, so that no client waits for the store. The other nodes may be stopping, too.
+        // Upload after the leadership transfer, so that clients don't wait for the object store. It
+        // can't be left to the other nodes, which may be stopping too.
         complete_backup(end.min(Instant::now() + BACKUP_TIMEOUT), flush_backup).await;
         info!("stopped");
     }
@@ -140,7 +145,8 @@ impl Node {
             .is_ok()
     }
 
-    /// Waits for the dead letters on their way. A message that ends with this process can survive in its next queue.
+    /// Waits for in-flight dead letters. A message that would be lost with this process may survive
+    /// in its target queue.
     async fn flush_dead_letters(&self) -> Result<(), ShardStopped> {
         let shards = &self.handles.amqp.shards;
         let sending = sending_queues(shards).await?;

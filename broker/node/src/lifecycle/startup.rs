@@ -34,7 +34,7 @@ use crate::observability::metrics::Metrics;
 use crate::overload::recent_drops::RecentDrops;
 use crate::overload::vhost_quotas::QuotaMeter;
 
-/// A node whose tasks do not run yet.
+/// A node whose tasks haven't started yet.
 pub struct Startup {
     config: Config,
     started: Instant,
@@ -53,18 +53,18 @@ pub struct Recovered {
     pub(super) state: RecoveredState,
     pub(super) opened: OpenedLog,
     pub(super) consensus: Consensus,
-    /// `None`: there are no other nodes.
+    /// `None` for a standalone node.
     pub(super) follower: Option<FormerFollower>,
 }
 
 impl Startup {
     /// Loads the certificates and binds the ports.
     ///
-    /// `config`: the settings from `sources`. The node reads the configuration file again while it runs, because some
-    /// settings may change.
+    /// `config` must have been loaded from `sources`, which the node keeps polling for reloadable
+    /// settings.
     ///
     /// # Errors
-    /// The certificates are invalid, or an address cannot be bound.
+    /// The certificates are invalid, or an address can't be bound.
     pub fn prepare(sources: Sources, config: Config) -> anyhow::Result<Self> {
         raise_file_limit();
         let started = Instant::now();
@@ -73,7 +73,7 @@ impl Startup {
             .start(metrics.socket_memory.clone())
             .context("cannot limit socket memory")?;
         let (tls, reloading) = load_tls(&config, &metrics)?;
-        // An address that is in use ends the process before the replay of the log, which can take long.
+        // Bind before the potentially long log replay, so that an address in use fails fast.
         let ports = Ports::bind(&config, &metrics)?;
         let file = ConfigWatcher::new(sources, config.clone(), metrics.clone());
         Ok(Self {
@@ -94,13 +94,14 @@ impl Startup {
         &self.metrics
     }
 
-    /// Fills the data directory with `restoring`, unless the section `[restore]` changes before. The process then has to start
-    /// again. Meanwhile, the metrics ports serve `pages`, and the other ports are closed.
+    /// Runs `restoring` to populate the data directory, giving up if `[restore]` changes first. The
+    /// process must restart afterwards. Meanwhile the metrics ports serve `pages` and all other
+    /// ports are closed.
     ///
     /// `restoring` returns whether the node may lead without the other listed nodes.
     ///
     /// # Errors
-    /// `restoring` fails, or the data directory cannot be changed.
+    /// `restoring` fails, or the data directory can't be modified.
     pub async fn restore(
         mut self,
         pages: &Router,
@@ -108,7 +109,7 @@ impl Startup {
     ) -> anyhow::Result<()> {
         let _servers = self.ports.serve_metrics(&self.tls, pages);
         log_ports(&self.ports, self.started, "restoring a backup");
-        // Clients would otherwise wait for a response.
+        // Close the other ports, so that clients fail fast instead of hanging.
         drop(self.ports);
         tokio::select! {
             may_lead_alone = restoring => {
@@ -121,11 +122,11 @@ impl Startup {
         Ok(())
     }
 
-    /// Replays the log. A member of a cluster first copies it from the leader, until this node leads. Meanwhile it
-    /// forwards clients to the leader. Drop the future to stop a follower.
+    /// Replays the message log. A cluster member first runs as a follower, replicating the log and
+    /// forwarding clients, until it is elected. Drop the future to stop a follower.
     ///
     /// # Errors
-    /// The data directory is in use or damaged, or the process has to start again.
+    /// The data directory is in use or corrupt, or the process must restart.
     pub async fn recover(&mut self) -> anyhow::Result<Recovered> {
         let config = &self.config;
         data_directory::create(&config.data_dir)?;
@@ -191,7 +192,8 @@ impl Startup {
                 Arc::clone(&handles.alarms),
             );
         }
-        // Dead letters already move, and must not grow without a limit while the definitions are applied.
+        // Start enforcing quotas now, because dead letters already flow while the definitions are
+        // being applied.
         let meter = QuotaMeter {
             quotas: Arc::clone(&handles.quotas),
             topology: Arc::clone(&handles.topology),
@@ -222,7 +224,7 @@ impl Startup {
 }
 
 impl Recovered {
-    /// Gives messages the time to live that they had `millis` ago.
+    /// Postpones message expiry by `millis`.
     pub fn postpone_expiry(&mut self, millis: u64) {
         self.state.expiry_pause_ms = millis;
     }
@@ -264,7 +266,7 @@ impl Node {
         );
     }
 
-    /// Gives commands on this host access to the management API, and on the hosts of all followers.
+    /// Gives CLI commands on this host and on the followers' hosts access to the management API.
     fn offer_local_access(&self) {
         if let Some(address) = self.ports.addresses(Service::Management).first() {
             let access = self.handles.authentication.local_access(address.port());
@@ -298,7 +300,7 @@ fn load_tls(
     Ok((tls, Some(tokio::spawn(reloader.watch()))))
 }
 
-/// Applies each new section `[authentication]` until the configuration file is not read any more.
+/// Applies changes to `[authentication]` until the configuration watcher stops.
 async fn apply_authentication(
     mut settings: watch::Receiver<AuthenticationConfig>,
     authentication: Arc<Authenticator>,
@@ -309,7 +311,7 @@ async fn apply_authentication(
     }
 }
 
-/// Replays the log of a node without others into `state`.
+/// Replays a standalone node's message log into `state`.
 fn recover_alone(config: &Config, mut state: RecoveredState) -> anyhow::Result<Recovered> {
     let member = StoredMember::open(&config.data_dir, true, false)?;
     member.check_log_exists(&config.data_dir)?;

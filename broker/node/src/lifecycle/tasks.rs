@@ -70,11 +70,10 @@ pub(super) struct Resources {
     pub(super) cluster: ClusterHandle,
 }
 
-/// The sending ends of the metadata task and the shard tasks.
+/// The sending halves of the channels to the metadata and shard tasks.
 struct TaskSenders {
     metadata: MetadataHandle,
-    /// The shards' inboxes by shard number. The first one belongs to the metadata, which does not
-    /// use it.
+    /// Shard inboxes, indexed by shard number. Index 0 is the metadata shard's and is unused.
     shards: Vec<InboxSender>,
 }
 
@@ -104,7 +103,7 @@ pub(super) fn start_tasks(
         metrics.clone(),
     )?;
     if state.damaged_parts > 0 {
-        // The next start then does not need the damaged part.
+        // Checkpoint now, so that the next start doesn't need the corrupt part.
         log.checkpoint.now();
     }
     let (metadata, deletions, mailbox) = mailbox();
@@ -166,7 +165,7 @@ pub(super) fn start_tasks(
     Ok((handles, writer))
 }
 
-/// Starts the task that measures memory, and that moves messages and unread output to disk.
+/// Starts the task that measures memory and triggers paging of messages and unread output.
 fn start_memory_monitor(
     monitor: MemoryMonitor,
     paging: Arc<Paging>,
@@ -190,7 +189,7 @@ fn start_memory_monitor(
     spawn_vital("memory", monitor.run(measured));
 }
 
-/// Connects a shard with the log. `last`: the last record of each shard.
+/// Connects a shard to the message log. `last` holds each shard's last record.
 fn entries(shard: ShardId, last: &BTreeMap<ShardId, RecordId>, log: &NodeLog) -> Entries {
     let last = last.get(&shard).copied().unwrap_or_default();
     Entries::new(shard, last, log)
@@ -331,8 +330,8 @@ fn dead_letter_handles(node: &Handles) -> DeadLetterHandles {
     }
 }
 
-/// Starts the tasks that make checkpoints, check the log and watch the free space of the volume.
-/// `checked_bytes`: maximum speed of the check in bytes per second.
+/// Starts the tasks that write checkpoints, verify the message log and monitor free disk space.
+/// `checked_bytes` is the verification's rate limit in bytes per second.
 fn start_log_maintenance(log: NodeLog, checked_bytes: u64, handles: &Handles) -> LogWriter {
     let metrics = handles.metrics.clone();
     let NodeLog {
@@ -363,7 +362,7 @@ fn start_log_maintenance(log: NodeLog, checked_bytes: u64, handles: &Handles) ->
                     let _ = shard.send(ShardSignal::RemoveDamaged(segment));
                 }
             }
-            // New nodes and restarts then do not need the damaged part.
+            // Checkpoint now, so that restarts and new nodes don't need the corrupt part.
             due.now();
         }),
     );
@@ -440,8 +439,8 @@ fn spawn_metadata(
     spawn_vital("metadata", task.run());
 }
 
-/// Starts a task that the node needs. If it panics, the process ends, because other tasks would
-/// wait for it forever. A new process recovers from the log.
+/// Spawns a task that the node can't run without. A panic aborts the process, since other tasks
+/// would otherwise wait forever. The next process recovers from the message log.
 fn spawn_vital(name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
     tokio::spawn(async move {
         if AssertUnwindSafe(task).catch_unwind().await.is_err() {

@@ -1,4 +1,4 @@
-//! Asks the shards about the dead letters on their way, and waits for them.
+//! Finds the queues with dead letters in flight, and waits for those to arrive.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,9 +10,10 @@ use warren_core::topology::QueueRecord;
 
 use crate::mailbox::inbox::{InboxSender, ShardMessage, ShardStopped};
 
-/// Returns the queues that are sending dead letters, also because of inputs that still wait in an inbox.
+/// Returns the queues that are sending dead letters, including ones caused by inputs still in an
+/// inbox.
 ///
-/// `shards`: the inboxes by shard number. The first one belongs to the metadata.
+/// `shards` is indexed by shard number, with the metadata shard first.
 pub(crate) async fn sending_queues(shards: &[InboxSender]) -> Result<Vec<QueueId>, ShardStopped> {
     let mut answers = Vec::with_capacity(shards.len());
     for shard in shards.iter().skip(1) {
@@ -27,8 +28,8 @@ pub(crate) async fn sending_queues(shards: &[InboxSender]) -> Result<Vec<QueueId
     Ok(queues)
 }
 
-/// Waits until the present dead letters of `queues` have reached their next queues. Returns the queues whose dead letters
-/// have stalled instead, or need longer than `timeout`.
+/// Waits until the current dead letters of `queues` have reached their target queues. Returns the
+/// queues whose dead letters stalled or took longer than `timeout`.
 pub(crate) async fn flush(
     shards: &[InboxSender],
     queues: &[Arc<QueueRecord>],

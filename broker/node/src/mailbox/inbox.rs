@@ -1,8 +1,8 @@
-//! The inbox of a shard, limited in bytes.
+//! A shard's inbox: a channel bounded by bytes.
 //!
-//! A sender reserves space for its message. If the inbox is full, it waits in the order of arrival,
-//! and its connection does not read from its client meanwhile. The shard frees the space when it
-//! receives the message. A message that is larger than the whole inbox waits until the inbox is
+//! Senders reserve space for each message and wait in FIFO order when the inbox is full. A waiting
+//! connection stops reading from its client, which applies backpressure. Space is freed when the
+//! shard receives the message. A message larger than the whole inbox waits until the inbox is
 //! empty.
 
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use warren_core::queue::{Flushed, ShardInput};
 
 use crate::mailbox::outrun_queues::OutrunQueues;
 
-/// Bytes for each permit of the semaphore.
+/// Bytes represented by one semaphore permit.
 const UNIT: usize = 1 << 10;
 
 /// A message to a shard's inbox.
@@ -45,7 +45,7 @@ pub(crate) struct InboxSender {
     space: Arc<Semaphore>,
     /// Size of the inbox in units.
     units: usize,
-    /// The queues of the shard whose publishers have to wait.
+    /// The shard's queues that are applying backpressure to publishers.
     pub(crate) outrun: Arc<OutrunQueues>,
 }
 

@@ -18,7 +18,7 @@ pub(crate) enum Message {
     Request(PendingRequest),
     /// An auto-delete queue has lost its last consumer.
     QueueUnused(QueueId),
-    /// The dead letters for which the deletion of such a queue has waited have left.
+    /// The dead letters that delayed the deletion of an unused auto-delete queue have been flushed.
     UnusedQueueFlushed(QueueId),
 }
 
@@ -31,7 +31,7 @@ pub(crate) struct PendingRequest {
     pub(crate) span: Span,
     /// Number of times that the request has waited for dead letters.
     pub(crate) flush_rounds: u8,
-    /// The queues whose dead letters remained after the last of these waits.
+    /// Queues that still had dead letters after the last flush.
     pub(crate) unflushed: Vec<QueueId>,
     pub(crate) arrived: Instant,
 }
@@ -51,9 +51,8 @@ impl PendingRequest {
 
 /// Sends requests to the metadata task.
 ///
-/// The channel is unbounded, but its contents are limited: a connection or a request to the
-/// management API sends one request at a time. A few imports of definitions may each send
-/// twice [`METADATA_REQUESTS_AT_ONCE`].
+/// The channel is unbounded, but each connection or management API call has only one request
+/// outstanding. A few definition imports may each send twice [`METADATA_REQUESTS_AT_ONCE`].
 #[derive(Debug, Clone)]
 pub struct MetadataHandle {
     messages: mpsc::UnboundedSender<Message>,
@@ -85,8 +84,8 @@ impl Deletions {
     }
 }
 
-/// The receiving ends of the task's channels. They exist before the shards, which need the sending
-/// ends.
+/// The receiving halves of the metadata task's channels. They are created before the shards, which
+/// need the sending halves.
 pub(crate) struct MetadataInbox {
     pub(crate) messages: mpsc::UnboundedReceiver<Message>,
     pub(crate) deleted: mpsc::UnboundedReceiver<(u64, Deleted)>,

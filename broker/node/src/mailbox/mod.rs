@@ -1,7 +1,7 @@
-//! The channels to the tasks of a node, and their messages.
+//! The channels between a node's tasks, and the messages they carry.
 //!
-//! Tasks send to each other in circles: a shard to the metadata task, that one to all shards, and the log to both. They import
-//! these channels instead of each other.
+//! Tasks communicate in cycles: shards send to the metadata task, it sends to all shards, and the
+//! message log sends to both. They import this module instead of each other.
 
 pub(crate) mod dead_letter_flush;
 pub(crate) mod inbox;

@@ -1,4 +1,5 @@
-//! The queues of a shard whose publishers have to wait for the consumers.
+//! Tells connections which of a shard's queues are applying backpressure because their consumers
+//! are lagging.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,7 +8,7 @@ use parking_lot::Mutex;
 use warren_core::QueueId;
 use warren_core::queue::ShardInput;
 
-/// The last [`outrun_queues`](warren_core::queue::Shard::outrun_queues) of a shard.
+/// A shard's most recent [`outrun_queues`](warren_core::queue::Shard::outrun_queues).
 #[derive(Debug, Default)]
 pub(crate) struct OutrunQueues {
     queues: Mutex<BTreeSet<QueueId>>,
@@ -31,8 +32,8 @@ impl OutrunQueues {
         self.exist() && self.queues.lock().contains(&queue)
     }
 
-    /// Returns the first of these queues to which `inputs` publish, with the size of the batch. Of each batch, only the
-    /// queues of the first message count.
+    /// Returns the first queue under backpressure that `inputs` publish to, and the batch's message
+    /// count. Only the first message of each batch is checked.
     pub(crate) fn find(&self, inputs: &[ShardInput]) -> Option<(QueueId, u32)> {
         if !self.exist() {
             return None;

@@ -1,4 +1,4 @@
-//! Signals to a shard, and its answers.
+//! Out-of-band signals to a shard, and its replies.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -16,13 +16,13 @@ use warren_core::{ConnectionId, Location, QueueId, ShardId};
 use warren_replication::RecordId;
 use warren_storage::AppendedRecord;
 
-/// A message to a shard that bypasses its inbox, which may be closed. It is either a result of the
-/// log or a request that must not wait.
+/// A message that bypasses a shard's inbox, which the shard may not be reading. It is either a
+/// result from the message log or a request that must not wait.
 #[derive(Debug)]
 pub(crate) enum ShardSignal {
-    /// One of the shard's entries is committed, or a compaction record.
+    /// One of the shard's entries, or a compaction record, was committed.
     Committed(AppendedRecord),
-    /// The log accepts entries again, after it has refused one.
+    /// The message log is accepting entries again after refusing one.
     Writable,
     /// Send a snapshot that contains all entries that were committed before.
     Checkpoint(UnboundedSender<Contribution>),
@@ -34,18 +34,19 @@ pub(crate) enum ShardSignal {
     Summary(oneshot::Sender<ShardReport>),
     /// Send the statistics of the selected queues.
     Statistics(QueueFilter, oneshot::Sender<Vec<QueueStatistics>>),
-    /// Begin or end a drain of these connections. Send the number of messages that they hold in its queues.
+    /// Start or stop draining these connections, and reply with the number of messages they hold
+    /// from the shard's queues.
     Drain {
         connections: Arc<[ConnectionId]>,
         scope: Arc<dyn DrainScope>,
         drained: bool,
         reply: oneshot::Sender<u64>,
     },
-    /// Send ready messages of a queue without a delivery.
+    /// Reply with a queue's ready messages without delivering them.
     Peek(QueueId, PeekRange, oneshot::Sender<Vec<Delivery>>),
     /// Send the activity of each queue since the last sample.
     Sample(oneshot::Sender<Vec<QueueSample>>),
-    /// Remove the damaged messages in this segment of the log.
+    /// Remove the corrupt messages in this segment of the message log.
     RemoveDamaged(u32),
     /// The message that this queue waits for is in the page cache.
     Loaded(QueueId),
@@ -90,13 +91,13 @@ pub(crate) struct RaftReport {
     pub(crate) commit_latency: Duration,
 }
 
-/// A compaction record on its way through the log. It ends when the last shard has dropped it.
+/// A compaction record in flight. It completes when the last shard drops it.
 #[derive(Debug)]
 pub(crate) struct Compaction {
     moves: Moves,
     /// The location of the record after its commit.
     at: OnceLock<Location>,
-    /// Receives `at` at the end.
+    /// Receives `at` on completion.
     applied: UnboundedSender<Location>,
     _in_flight: OwnedSemaphorePermit,
     _memory: Charge,

@@ -1,18 +1,18 @@
-//! The news that the node stops.
+//! The node-wide shutdown signal.
 
 use tokio::sync::watch;
 
-/// A flag that is set when the node stops. Clones share it.
+/// A flag that is set when shutdown begins. Clones refer to the same flag.
 #[derive(Debug, Clone, Default)]
 pub struct Stopping(watch::Sender<bool>);
 
 impl Stopping {
-    /// Returns a receiver that becomes true when the node stops.
+    /// Returns a receiver whose value becomes true when shutdown begins.
     pub fn subscribe(&self) -> watch::Receiver<bool> {
         self.0.subscribe()
     }
 
-    /// Returns whether the node stops.
+    /// Returns whether the node is shutting down.
     pub fn is_set(&self) -> bool {
         *self.0.borrow()
     }

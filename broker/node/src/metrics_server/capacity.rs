@@ -1,4 +1,5 @@
-//! Metrics of resources that bound one leader, each with its limit. `docs/reference/metrics.md` lists them.
+//! Usage and limits of the resources that bound a leader's capacity, including each memory budget
+//! class. `docs/reference/metrics.md` lists them.
 
 use rustix::time::{ClockId, clock_gettime};
 use warren_budget::Class;

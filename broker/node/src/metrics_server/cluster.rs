@@ -68,7 +68,7 @@ fn write_members(text: &mut TextWriter, members: &[MemberReport]) {
     }
 }
 
-/// Returns the address, which users know from `cluster.nodes`, or the number of a node without one.
+/// Returns a member's label: its address as in `cluster.nodes`, or its node ID if it has none.
 fn member_name(member: &MemberReport) -> String {
     match &member.address {
         Some(address) => address.to_string(),

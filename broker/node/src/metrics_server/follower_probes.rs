@@ -32,13 +32,14 @@ use crate::observability::metrics::Metrics;
 use crate::observability::problems::ProblemKind;
 use crate::statistics::node::NodeProbe;
 
-/// The number of records that a ready node may lack. A busy leader appends this many in about a second.
+/// Maximum replication lag of a ready follower, in records. A busy leader appends this many in
+/// about a second.
 const READY_LAG: u64 = 10_000;
 
-/// Bytes of a megabyte, in which the probe reports progress.
+/// The unit in which the readiness probe reports copy progress.
 const MEGABYTE: u64 = 1_000_000;
 
-/// The next step of a node that is not ready yet.
+/// Hint appended to the readiness probe's response while a follower is catching up.
 const NEXT_STEP: &str = "The node will be ready once it has caught up and become a voter";
 
 /// The state behind the metrics port of a follower.
@@ -55,8 +56,8 @@ pub(crate) struct FollowerPages {
     pub(crate) goal: Mutex<Goal>,
 }
 
-/// The end of the leader's log when a probe saw this leader for the first time. A node that has not reached it is not
-/// ready, however few records it lacks, because one record can have megabytes.
+/// The leader's last record when a probe first saw that leader. A follower isn't ready until it has
+/// reached this record, however small its lag, because a single record can hold megabytes.
 #[derive(Debug, Default)]
 pub(crate) struct Goal {
     term: u64,
@@ -128,7 +129,7 @@ async fn metrics(
 }
 
 impl FollowerPages {
-    /// Returns the reason why this node is not ready.
+    /// Returns why this node isn't ready, or `None` if it is.
     async fn objection(&self) -> Option<String> {
         let problems = &self.metrics.problems;
         if let Some(reason) = problems.message(&[ProblemKind::NodeStopped]) {
@@ -178,13 +179,13 @@ impl FollowerPages {
         }
     }
 
-    /// Describes a rule that delays the election, although a majority may answer.
+    /// Describes what is delaying the election even though a majority may be reachable.
     fn waits_for(&self) -> Option<String> {
         let node = self.node.borrow().clone()?;
         Some(node.consensus.read(Member::waits_for)?.to_string())
     }
 
-    /// Returns what this node lacks to replace another one: records or a vote.
+    /// Returns what this node still needs before it can stand in for another: records or a vote.
     fn missing(&self, state: FollowerState) -> Option<String> {
         let FollowerState {
             term,

@@ -66,7 +66,7 @@ pub(crate) struct MonitoringHandles {
     pub(crate) authentication: Arc<Authenticator>,
 }
 
-/// The metrics of single virtual hosts, for users who may not read all metrics.
+/// Per-virtual-host metrics, for users who aren't allowed to read all metrics.
 pub struct VhostMetrics(pub(crate) Arc<MonitoringHandles>);
 
 impl VhostMetrics {

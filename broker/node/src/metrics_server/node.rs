@@ -22,7 +22,7 @@ pub(super) struct NodeView {
     pub(super) logins_failed: u64,
     pub(super) consumers: u64,
     pub(super) queues: u64,
-    /// 1 during the alarm.
+    /// 1 during a disk alarm.
     pub(super) disk_alarm: i64,
     pub(super) memory_alarm: i64,
     /// Resident memory in bytes, and the watermark of the memory alarm.

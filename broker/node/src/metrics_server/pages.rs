@@ -1,8 +1,8 @@
 //! The pages for Prometheus, with RabbitMQ's names. `/metrics` has totals. `/metrics/per-object`
 //! and `/metrics/detailed` have a sample for each object.
 //!
-//! The per-object pages are sent while they are written, in chunks of [`SCRAPE_PIECE_BYTES`], one
-//! shard's queues at a time. Their memory use does not depend on the number of queues.
+//! The per-object pages are streamed in chunks of [`SCRAPE_PIECE_BYTES`], one shard's queues at a
+//! time. Their memory use does not depend on the number of queues.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -305,8 +305,8 @@ fn write_global(text: &mut TextWriter, summary: &ShardSummary, arrived: u64) {
     text.one(&CONFIRMED, &labels, arrived as f64);
 }
 
-/// Writes the metrics of the Raft groups under both names. `each`: whether to write each group or
-/// the totals of both kinds.
+/// Writes the Raft metrics under both their old and new names: per group if `each` is set,
+/// otherwise aggregated by kind of group.
 fn write_raft(text: &mut TextWriter, shards: &[ShardReport], each: bool) {
     for raft in RAFT {
         for family in [raft.old, raft.new] {
@@ -339,7 +339,7 @@ fn write_raft(text: &mut TextWriter, shards: &[ShardReport], each: bool) {
     }
 }
 
-/// Writes a page while it is sent.
+/// Streams a per-object metrics page.
 struct PageWriter {
     handles: Arc<MonitoringHandles>,
     selection: Selection,
@@ -509,7 +509,7 @@ impl PageWriter {
         mut filter: QueueFilter,
         write: impl Fn(&statistics::QueueReport, &mut TextWriter, &[(&str, &str); 2]),
     ) -> Result<(), ReaderGone> {
-        // A scrape of one team must not read the queues of all.
+        // One tenant's scrape must not have to visit every tenant's queues.
         if !self.selection.takes_all_vhosts() {
             let taken = topology
                 .queues()
@@ -524,7 +524,8 @@ impl PageWriter {
                 .await;
             for queue in &queues {
                 let QueueRecord { vhost, name, .. } = &*queue.record;
-                // Alerts would report the queue of a delayed exchange for its lack of consumers. It has its own metrics.
+                // Skip a delayed exchange's internal queue, which would trigger no-consumer alerts.
+                // It has its own metrics.
                 let is_delayed = queue.record.delayed_exchange().is_some();
                 if !is_delayed && self.selection.takes_queue(vhost, name) {
                     write(queue, &mut self.text, &[("vhost", vhost), ("queue", name)]);

@@ -2,13 +2,14 @@
 //!
 //! | path | status 200 | otherwise |
 //! |---|---|---|
-//! | `/startupz` | the log has been read and the definitions are declared | no response |
+//! | `/startupz` | the message log has been replayed and the definitions are declared | no response |
 //! | `/readyz` | the ports are open, the node is not stopping, a majority answers it, its disk has not stalled, and all shards respond within [`READY_TIMEOUT`] | 503 with the reason |
 //! | `/livez` | the runtime responds, and memory was measured within [`HEARTBEAT_TIMEOUT`] | 503 or no response |
 //!
-//! An alarm does not make a node unready, because the consumers that end it have to connect. A
+//! An alarm does not make a node unready, because consumers must be able to connect to clear it. A
 //! stalled disk does not fail the liveness probe, because a restarted node would wait for the same
-//! disk. A panic in a vital task or a failed disk ends the process at once, so no probe checks them.
+//! disk. A panic in a vital task or a failed disk ends the process at once, so no probe checks
+//! them.
 
 use std::sync::Arc;
 

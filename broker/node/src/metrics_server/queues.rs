@@ -40,7 +40,7 @@ macro_rules! counters {
     };
 }
 
-/// Name of the only family for which shards read messages.
+/// Name of the only metric that requires shards to read messages.
 pub(super) const HEAD_TIMESTAMP: &str = "queue_head_message_timestamp";
 
 /// Current contents of queues.

@@ -1,4 +1,4 @@
-//! Metrics of virtual hosts that have limits or belong to teams.
+//! Metrics for virtual hosts that have limits or belong to tenants.
 
 use warren_core::topology::Vhost;
 
@@ -173,7 +173,7 @@ fn unroutable(vhost: &Vhost, handles: &MonitoringHandles) -> Option<Drops> {
 }
 
 fn exported(vhost: &Vhost, drops: Drops) -> Option<Drops> {
-    // Prometheus sees the first increase only if the series has existed before.
+    // Export tenants' series from 0, because Prometheus misses the first increase of a new series.
     (drops.count > 0 || vhost.belongs_to_team()).then_some(drops)
 }
 

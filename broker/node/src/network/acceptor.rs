@@ -1,4 +1,4 @@
-//! Accepts TCP connections of a port within its rate limits.
+//! Accepts TCP connections on a port, subject to its rate limits.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
@@ -20,14 +20,15 @@ use crate::throttling::source_network;
 /// The minimum time between two warnings about dropped connections.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Accepts the connections of one port.
+/// Accepts connections on one port.
 ///
-/// Beyond the port's rate, connections wait in the kernel's queue. Beyond the rate of its source
-/// address, a connection is closed at once and does not count against the port's rate. Connections that another node
-/// forwards have passed the limits of that node.
+/// Over the port's rate limit, connections wait in the kernel's accept queue. Over the per-source
+/// rate limit, a connection is closed immediately and doesn't count against the port's. Forwarded
+/// connections have already passed the forwarding node's limits.
 pub(crate) struct Acceptor {
     listener: LimitedListener,
-    /// Connections that other nodes forward. `None`: another port of the service accepts them.
+    /// Connections forwarded by other nodes, or `None` if another port of the same service takes
+    /// them.
     forwarded: Option<mpsc::Receiver<Client>>,
 }
 
@@ -134,7 +135,8 @@ impl LimitedListener {
         }
     }
 
-    /// Returns the client of a new connection. `None`: the connection is closed, or waits for the header of a proxy.
+    /// Admits a new connection. Returns `None` if it was refused or is waiting for a PROXY protocol
+    /// header.
     fn admit(&mut self, (stream, peer): (TcpStream, SocketAddr)) -> Option<Client> {
         if !self.proxies.contains(peer.ip()) {
             return self.admit_client(stream, peer);
@@ -177,7 +179,7 @@ impl LimitedListener {
     }
 
     fn record_invalid_header(&mut self, peer: SocketAddr, error: &io::Error) {
-        // Health checks connect and close.
+        // Load balancer health checks connect and close without a header, so don't warn about them.
         if !matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::TimedOut) {
             return debug!(%peer, %error, "the proxy closed the connection before sending the PROXY protocol header");
         }
@@ -208,7 +210,7 @@ async fn accept_at_rate(
     limits: Option<&AcceptLimits>,
 ) -> (TcpStream, SocketAddr) {
     let next = limits.map(|limits| limits.rate.next_event_at(limits.used_until));
-    // A timer takes a millisecond even if its time has passed.
+    // Skip the timer if possible: even an expired one takes a millisecond.
     if let Some(next) = next.filter(|next| *next > Instant::now()) {
         sleep_until(next).await;
     }

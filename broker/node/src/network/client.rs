@@ -1,4 +1,4 @@
-//! Connections of clients, which come directly or through another node of the cluster.
+//! Client connections, either direct or forwarded by another node.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use super::port::Service;
 use super::socket_memory::SOCKET_MEMORY;
 use crate::network::node_stream::NodeStream;
 
-/// Forwarded connections that may wait for the server of a port.
+/// Maximum number of forwarded connections queued for a port's server.
 const WAITING_CLIENTS: usize = 64;
 
 /// An accepted connection.
@@ -27,7 +27,7 @@ pub(crate) struct Client {
     pub(crate) peer: SocketAddr,
     /// The address that the client connected to.
     pub(crate) local: SocketAddr,
-    /// The follower that forwards the client's bytes. `None`: the client is connected to this node.
+    /// The follower that forwards this client, or `None` if it is connected directly.
     pub(crate) via: Option<NodeId>,
 }
 
@@ -40,8 +40,10 @@ pub(crate) enum ClientSocket {
 }
 
 impl Client {
+    /// Wraps a direct connection and limits its socket buffers.
+    ///
     /// # Errors
-    /// The client has closed the connection.
+    /// The client has already closed the connection.
     pub(super) fn direct(stream: TcpStream, peer: SocketAddr) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         // A port on `[::]` also accepts IPv4 clients, as `::ffff:192.0.2.1`.
@@ -70,7 +72,7 @@ impl ClientSenders {
         receiver
     }
 
-    /// Waits until the server accepts the connection. Without a server, the connection ends.
+    /// Queues the connection for the service's server, or drops it if there is none.
     pub(crate) async fn send(&self, service: Service, client: Client) {
         if let Some(server) = self.server(service) {
             let _ = server.send(client).await;
@@ -146,7 +148,7 @@ impl ClientStream for ClientSocket {
     fn socket(&self) -> Option<&LimitedSocket> {
         match self {
             Self::Direct(stream) => Some(stream.get_ref()),
-            // The other node closes its side after the client.
+            // The forwarding node closes its side when the client does.
             Self::Forwarded(stream) => Some(stream.socket()),
         }
     }

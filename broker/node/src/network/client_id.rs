@@ -1,4 +1,4 @@
-//! The origin of connections, by which consumers are counted and drained.
+//! Identifies the pod or address behind a connection, for counting and draining consumers.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -15,8 +15,8 @@ pub enum ClientId {
 
 /// UID of a Kubernetes pod.
 ///
-/// It comes from a verified token, never from the client's properties. A client could otherwise claim another pod, which
-/// would then be removed with messages, or never.
+/// It comes from a verified token, never from the client's properties. Otherwise a client could
+/// impersonate another pod, causing it to be removed while it still holds messages, or never.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PodUid(Arc<str>);
 

@@ -1,4 +1,4 @@
-//! The streams of AMQP clients: TCP, TLS, and pipes inside the node.
+//! The transports for AMQP clients: TCP, TLS and in-process pipes.
 
 use std::io;
 
@@ -13,7 +13,7 @@ use crate::limits::{PROBE_INTERVAL, PROBE_TIMEOUT_MILLIS};
 
 /// A stream that can tell whether its client is alive without reading from it.
 pub(crate) trait ClientStream: AsyncRead + AsyncWrite + Unpin {
-    /// Returns the socket below the stream. `None`: the node itself is the client.
+    /// Returns the underlying socket, or `None` for an in-process connection.
     fn socket(&self) -> Option<&LimitedSocket>;
 
     /// Returns whether the socket leads to a follower that forwards the client.
@@ -21,15 +21,16 @@ pub(crate) trait ClientStream: AsyncRead + AsyncWrite + Unpin {
         false
     }
 
-    /// Returns the memory that the client can fill in its own TLS session, and in that with its follower.
+    /// Returns the memory that the client can tie up in TLS buffers, including those of the link to
+    /// a forwarding follower.
     fn tls_bytes(&self) -> u64 {
         0
     }
 
-    /// Returns whether the client has closed its side, even if the node has not read all data.
+    /// Returns whether the client has closed its side, even if unread data remains.
     ///
-    /// The end of a stream is behind its data. A node that does not read during an alarm would keep the
-    /// connections of clients that have left.
+    /// A read reports EOF only after all the data. Without this check, a node that stops reading
+    /// during an alarm would keep the connections of departed clients.
     fn is_closed_by_client(&self) -> bool {
         let Some(socket) = self.socket() else {
             return false;
@@ -46,11 +47,11 @@ pub(crate) trait ClientStream: AsyncRead + AsyncWrite + Unpin {
         })
     }
 
-    /// Starts or ends TCP keepalive. While it is on, the socket fails if the client's host is silent for
-    /// [`PROBE_TIMEOUT_MILLIS`]. Connections between nodes keep their own settings.
+    /// Enables or disables TCP keepalive, which fails the socket if the client's host is
+    /// unresponsive for [`PROBE_TIMEOUT_MILLIS`]. Inter-node connections keep their own settings.
     ///
-    /// `limits_sending`: the same time applies to data that the host does not accept. That would also end a client that is
-    /// only too busy to read.
+    /// `limits_sending` applies the same timeout to data that the host doesn't accept, which also
+    /// disconnects a client that is merely too busy to read.
     fn set_keepalive(&self, is_on: bool, limits_sending: bool) -> io::Result<()> {
         let Some(socket) = self.socket() else {
             return Ok(());

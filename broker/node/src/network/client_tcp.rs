@@ -1,4 +1,4 @@
-//! The TCP socket of a client, whose writes show whether the client still reads.
+//! A client socket that tells a slow reader from one that has stopped reading.
 //!
 //! Linux reports a full socket as writable only after a third of its buffer has become free, which can be more than a megabyte.
 //! A client that reads slowly would look like one that does not read at all, and the node would disconnect it. A write succeeds
@@ -19,7 +19,7 @@ use crate::limits::FULL_SOCKET_RETRY;
 #[derive(Debug)]
 pub(crate) struct ClientTcp {
     stream: LimitedSocket,
-    /// The time at which the socket was last found full. `None`: the kernel has reported it as writable since.
+    /// When the socket was last found full, or `None` if the kernel has since reported it writable.
     full_at: Option<Instant>,
 }
 
@@ -35,7 +35,8 @@ impl ClientTcp {
         &self.stream
     }
 
-    /// Returns the result of a write, or tries a write that is pending again if that is due.
+    /// Passes on the result of a write, retrying a pending write once [`FULL_SOCKET_RETRY`] has
+    /// elapsed.
     fn retry_if_full(
         &mut self,
         written: Poll<io::Result<usize>>,

@@ -1,4 +1,4 @@
-//! Connections that compete for a limited number of places.
+//! A set of connections that compete for limited slots and can be evicted.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

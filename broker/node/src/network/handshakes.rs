@@ -1,10 +1,13 @@
-//! Limits connections before login: their number, the bytes that each may send, and the time that each may take.
+//! Limits connections before login: their number, the bytes that each may send, and the time that
+//! each may take.
 //!
-//! A connection beyond [`HANDSHAKES`] replaces one that has had [`HANDSHAKE_TURN`]: the oldest of the source with the
-//! most. Until there is one, new connections wait to be accepted.
+//! When all [`HANDSHAKES`] slots are taken, a new connection evicts the oldest one from the source
+//! that has the most. Connections younger than [`HANDSHAKE_TURN`] are protected; if all are, new
+//! ones wait to be accepted.
 //!
-//! If memory is short, the node closes the newest connections of the sources with the most. Closing the oldest would abort
-//! the logins that wait for a password hash, so that none in a storm of reconnects might finish.
+//! If memory is short, the node closes the newest connections of the sources with the most. Closing
+//! the oldest would abort the logins that wait for a password hash, and in a reconnect storm none
+//! might ever finish.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -50,7 +53,8 @@ pub(crate) struct Handshakes {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Peer {
     pub(crate) address: IpAddr,
-    /// The memory that it can fill in its own TLS session, and in that with its follower.
+    /// Memory that the client can tie up in TLS buffers, including those of the link to a
+    /// forwarding follower.
     pub(crate) tls_bytes: u64,
 }
 
@@ -59,7 +63,7 @@ pub(crate) struct Peer {
 pub(crate) struct Handshake {
     /// The [network](source_network) of the client.
     source: IpAddr,
-    /// The memory that the client can fill.
+    /// Memory that the client can tie up before login.
     bytes: u64,
     began: Instant,
     state: AtomicU8,
@@ -67,11 +71,11 @@ pub(crate) struct Handshake {
     task: AtomicWaker,
 }
 
-/// The client has not logged in.
+/// Handshake state: the client hasn't logged in yet.
 const UNDER_WAY: u8 = 0;
-/// The client has logged in, and its stream is like any other.
+/// Handshake state: finished, so the pre-login limits no longer apply.
 const OVER: u8 = 1;
-/// Other connections need its slot or its memory.
+/// Handshake state: evicted to free a slot or memory for other connections.
 const SHED: u8 = 2;
 
 impl Handshakes {
@@ -85,7 +89,7 @@ impl Handshakes {
         loop {
             match self.try_begin(connection, peer, metrics) {
                 Ok(handshake) => return handshake,
-                // The next try finds out whether a slot is free or the turn has ended.
+                // Retry when a slot is freed or the oldest connection becomes evictable.
                 Err(turn_ends) => {
                     let _ = timeout_at(turn_ends, self.ended.notified()).await;
                 }
@@ -122,7 +126,8 @@ impl Handshakes {
         Ok(handshake)
     }
 
-    /// Closes connections until the others can fill at most `room` bytes, or [`HANDSHAKE_MEMORY_MIN`].
+    /// Evicts pre-login connections until the rest can tie up at most `room` bytes, or
+    /// [`HANDSHAKE_MEMORY_MIN`] if that is more.
     pub(crate) fn limit_memory(&self, room: u64, metrics: &Metrics) {
         let limit = room.max(HANDSHAKE_MEMORY_MIN);
         let mut connections = self.connections();
@@ -196,8 +201,8 @@ impl Handshake {
         self.task.wake();
     }
 
-    /// Ready when another connection has taken the slot. A connection that waits for its login does
-    /// not read its stream, so it polls this method.
+    /// Ready once the connection has been evicted. A connection that is waiting for authentication
+    /// isn't reading its stream, so it must poll this instead.
     pub(crate) fn poll_shed(&self, context: &Context<'_>) -> Poll<()> {
         self.task.register(context.waker());
         if self.state.load(Ordering::Acquire) == SHED {
@@ -216,7 +221,7 @@ pub(crate) struct HandshakeStream<S = ClientSocket> {
     limits: Option<Box<HandshakeLimits>>,
 }
 
-/// The part of its limits that a client has used.
+/// A client's usage of the pre-login limits.
 #[derive(Debug)]
 struct HandshakeLimits {
     handshake: Arc<Handshake>,

@@ -1,7 +1,8 @@
-//! A TCP socket whose buffers in the kernel are limited.
+//! A TCP socket with bounded kernel buffers.
 //!
-//! By default, Linux keeps up to 4 MB of output for a client that does not read, and 6 to 32 MB of input from a blocked
-//! publisher. See [`socket_memory`](super::socket_memory) for the harm, and for the limit of all sockets together.
+//! By default, Linux keeps up to 4 MB of output for a client that does not read, and 6 to 32 MB of
+//! input from a blocked publisher. See [`socket_memory`](super::socket_memory) for why that
+//! matters, and for the limit across all sockets.
 
 use std::io::{self, IoSlice};
 use std::net::IpAddr;
@@ -18,7 +19,7 @@ use tracing::debug;
 use super::socket_memory::{Registration, SocketMemory};
 use crate::limits::{RECEIVE_BUFFER_CHECK_BYTES, SOCKET_UNSENT_BYTES};
 
-/// A socket that has the kernel's defaults until [`Self::limit`].
+/// A socket that uses the kernel's default buffer sizes until [`Self::limit`] is called.
 #[derive(Debug)]
 pub(crate) struct LimitedSocket {
     /// Only [`SocketMemory`] competes for the lock, when it resets the connection.
@@ -43,16 +44,17 @@ impl LimitedSocket {
         self.stream.lock()
     }
 
-    /// Limits the buffers, because the socket carries the data of `client`.
+    /// Limits the socket's buffers and attributes them to `client`.
     ///
     /// # Errors
-    /// The kernel does not know the socket.
+    /// The socket's inode can't be read.
     pub(crate) fn limit(
         &mut self,
         memory: &'static SocketMemory,
         client: IpAddr,
     ) -> io::Result<()> {
-        // Unlike a small send buffer, this option leaves the bytes in flight to the kernel, so distant clients keep their speed.
+        // Unlike a small send buffer, this option doesn't limit the bytes in flight, so
+        // high-latency clients keep their throughput.
         let limited = SockRef::from(&*self.tcp()).set_tcp_notsent_lowat(SOCKET_UNSENT_BYTES);
         if let Err(error) = limited {
             // Sandboxes such as gVisor may lack the option.
@@ -90,7 +92,8 @@ impl Drop for LimitedSocket {
             .as_ref()
             .is_some_and(Registration::is_exceeded);
         if is_exceeded {
-            // The kernel would keep the unread output for minutes, and no reset could reach it. The client may have left already.
+            // Reset the connection, or the kernel would hold the unread output for minutes with no
+            // way to free it. This can fail if the client is already gone.
             let _ = self.tcp().set_zero_linger();
         }
     }

@@ -1,4 +1,4 @@
-//! Sockets before a protocol serves them: accepted clients, their handshakes, TLS, and the HTTP server.
+//! The transport layer: accepting clients, pre-login limits, TLS and the HTTP server.
 
 pub(crate) mod acceptor;
 pub(crate) mod client;

@@ -1,7 +1,7 @@
-//! Limits the connections whose node is not known yet.
+//! Limits inter-node connections whose peer hasn't been identified yet.
 //!
-//! Every program that reaches the port between nodes can open them. The node knows the other end after the TLS handshake and the
-//! first frame.
+//! Anything that can reach the inter-node port can open one. The peer is known only after the TLS
+//! handshake and the first frame.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,25 +12,25 @@ use tokio::sync::{Notify, oneshot};
 use super::evictable::{EvictableConnections, Place};
 use crate::limits::NODE_HANDSHAKES;
 
-/// The connections of each source that wait. Clones share them.
+/// The unidentified inter-node connections. Clones refer to the same set.
 #[derive(Clone, Default)]
 pub(crate) struct NodeHandshakes(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
     sources: Mutex<Sources>,
-    /// Notified when a connection frees its place.
+    /// Notified when a slot is freed.
     freed: Notify,
 }
 
 #[derive(Default)]
 struct Sources {
     connections: EvictableConnections,
-    /// Number of taken places. An evicted connection keeps its place until its task has ended.
+    /// Number of slots in use. An evicted connection keeps its slot until its task exits.
     count: usize,
 }
 
-/// A connection that waits. Dropping it frees its place.
+/// An unidentified inter-node connection. Dropping it frees its slot.
 pub(crate) struct NodeHandshake {
     all: NodeHandshakes,
     place: Place,
@@ -38,8 +38,8 @@ pub(crate) struct NodeHandshake {
 }
 
 impl NodeHandshakes {
-    /// Waits for a free place. If there is none, the source with the most connections loses its oldest one, so that an unauthenticated client
-    /// cannot keep other nodes away.
+    /// Waits for a free slot, evicting the oldest connection of the source with the most if
+    /// necessary, so that an unauthenticated client can't lock out other nodes.
     pub(crate) async fn wait_for_place(&self) {
         while self.0.sources.lock().must_wait() {
             self.0.freed.notified().await;
@@ -60,7 +60,7 @@ impl NodeHandshakes {
 }
 
 impl Sources {
-    /// Returns whether all places are taken, and ends a connection if so.
+    /// Returns whether all slots are taken, and evicts a connection if so.
     fn must_wait(&mut self) -> bool {
         let must_wait = self.count >= NODE_HANDSHAKES;
         if must_wait {
@@ -71,7 +71,7 @@ impl Sources {
 }
 
 impl NodeHandshake {
-    /// Returns when another connection needs the place of this one.
+    /// Completes when this connection is evicted.
     pub(crate) async fn ended(&mut self) {
         let _ = (&mut self.ended).await;
     }

@@ -16,10 +16,10 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
     /// Returns the TCP connection below TLS.
     fn socket(&self) -> &LimitedSocket;
 
-    /// Limits the buffers of the socket and of TLS, because the connection carries the data of `client`.
+    /// Limits the socket and TLS buffers of a connection that forwards `client`.
     fn limit_buffers(&mut self, client: IpAddr) -> io::Result<()>;
 
-    /// Returns the memory that this client can fill in TLS.
+    /// Returns the memory that a forwarded client can tie up in TLS buffers.
     fn tls_bytes(&self) -> u64;
 }
 

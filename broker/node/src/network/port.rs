@@ -32,7 +32,7 @@ pub(crate) enum Service {
 pub struct ListeningPort {
     /// The protocol, by RabbitMQ's name.
     pub protocol: String,
-    /// The address with the actual port number, if the configured one is 0.
+    /// The bound address, with the actual port number if 0 was configured.
     pub address: SocketAddr,
 }
 
@@ -85,7 +85,8 @@ fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
     bind_socket(address)?.listen(LISTEN_BACKLOG)
 }
 
-/// Binds an address without listening on it. Until then, the kernel refuses connections. `[::]` includes all IPv4 addresses.
+/// Binds an address without listening, so the kernel still refuses connections. `[::]` includes all
+/// IPv4 addresses.
 pub(crate) fn bind_socket(address: SocketAddr) -> std::io::Result<TcpSocket> {
     let socket = if address.is_ipv4() {
         TcpSocket::new_v4()?
@@ -107,7 +108,7 @@ pub(crate) fn bind_socket(address: SocketAddr) -> std::io::Result<TcpSocket> {
     Ok(socket)
 }
 
-/// Adds the address and the remedy to an error.
+/// Adds the address and a suggested fix to a bind error.
 pub(crate) fn cannot_listen(address: SocketAddr, error: std::io::Error) -> anyhow::Error {
     let advice = match error.kind() {
         ErrorKind::AddrInUse => {

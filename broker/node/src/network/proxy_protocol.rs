@@ -14,7 +14,7 @@ use warren_config::Network;
 
 use crate::limits::{PROXY_HEADER_BYTES, PROXY_HEADER_TIMEOUT, PROXY_HEADERS};
 
-/// The connections of proxies on one port, until their headers have arrived.
+/// A port's connections from proxies that haven't sent their header yet.
 #[derive(Default)]
 pub(super) struct Proxies {
     networks: Vec<Network>,
@@ -23,7 +23,7 @@ pub(super) struct Proxies {
     recent: VecDeque<AbortHandle>,
 }
 
-/// A connection of a proxy after its header.
+/// A proxy's connection whose header has been read.
 pub(super) struct Proxied {
     pub(super) stream: TcpStream,
     pub(super) proxy: SocketAddr,
@@ -45,8 +45,9 @@ impl Proxies {
         self.networks.iter().any(|network| network.contains(peer))
     }
 
-    /// Begins to read the header of a connection. Returns true if it replaces one that is still waiting after
-    /// [`PROXY_HEADERS`] newer ones. Silent connections therefore cannot exclude a proxy.
+    /// Starts reading a connection's header. Returns true if this evicted a connection that was
+    /// still waiting after [`PROXY_HEADERS`] newer ones, which keeps idle connections from locking
+    /// out a proxy.
     pub(super) fn add(&mut self, mut stream: TcpStream, proxy: SocketAddr) -> bool {
         let task = self.waiting.spawn(async move {
             let header = timeout(PROXY_HEADER_TIMEOUT, read_header(&mut stream))
@@ -63,7 +64,7 @@ impl Proxies {
         if self.recent.len() <= PROXY_HEADERS {
             return false;
         }
-        // The list also contains connections whose header has arrived. Those just leave it.
+        // The oldest entry may already have finished, in which case nothing is evicted.
         match self.recent.pop_front() {
             Some(oldest) if !oldest.is_finished() => {
                 oldest.abort();
@@ -83,9 +84,9 @@ impl Proxies {
     }
 }
 
-/// Reads the header and no further byte. `None`: the header has no address, as in a health check.
+/// Reads exactly the header. Returns `None` if it carries no address, as in a health check.
 async fn read_header(stream: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
-    // A silent connection needs no buffer.
+    // Don't allocate a buffer until data arrives.
     stream.readable().await?;
     let mut buffer = vec![0; PROXY_HEADER_BYTES];
     let mut consumed = 0;
@@ -112,7 +113,7 @@ async fn read_header(stream: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
 /// Returns the address that counts for limits and logins.
 fn client_address(source: Option<SocketAddr>, proxy: SocketAddr) -> SocketAddr {
     let is_loopback = |address: &SocketAddr| address.ip().to_canonical().is_loopback();
-    // A client on the proxy's machine must not get the rights of a client on this machine.
+    // Don't let a client on the proxy's host pass as local to this host.
     let source = source.filter(|source| !is_loopback(source) || is_loopback(&proxy));
     source.unwrap_or(proxy)
 }

@@ -14,11 +14,11 @@ use warren_platform::socket::wait_for_close;
 
 use super::stalled_clients::StalledClients;
 
-/// Copies bytes between the client at `peer` and its server until the server closes its side or a connection fails. The client
-/// then has [`CLOSE_TIMEOUT`] to close its own side.
+/// Copies bytes between the client at `peer` and its server until the server closes its side or a
+/// connection fails. The client then has [`CLOSE_TIMEOUT`] to close its own side.
 ///
-/// An idle connection has no buffer. If a side does not read, the bytes of one read wait for it. `read_bytes` returns the
-/// maximum size of the next read.
+/// An idle connection has no buffer. If one side stops reading, at most one read is buffered for
+/// it. `read_bytes` returns the maximum size of the next read.
 ///
 /// # Errors
 /// One of the connections has failed. The kind is [`io::ErrorKind::QuotaExceeded`] if `stalled` has evicted the client.
@@ -66,7 +66,7 @@ where
 /// One direction of a relay.
 #[derive(Default)]
 struct Direction {
-    /// Received bytes. Those before `written` are written.
+    /// Received bytes, of which the first `written` have been passed on.
     bytes: Vec<u8>,
     written: usize,
     /// True if the receiver has accepted some of `bytes` since the caller has reset this flag.
@@ -96,7 +96,7 @@ impl Direction {
     ) -> Poll<io::Result<()>> {
         loop {
             ready!(self.poll_write(to, context))?;
-            // TLS would otherwise fill its own buffer with further reads.
+            // Flush before reading more, or TLS would keep filling its own buffer.
             if self.is_unflushed {
                 ready!(Pin::new(&mut *to).poll_flush(context))?;
                 self.is_unflushed = false;

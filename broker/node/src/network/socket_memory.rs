@@ -1,10 +1,11 @@
-//! The memory that the kernel needs for the buffers of all sockets.
+//! Limits the kernel memory used by socket buffers.
 //!
-//! A control group of version 2 counts these buffers towards its limit, and cannot reclaim them. The kernel fills a
-//! receive buffer without asking the process, so the node cannot charge the bytes first. It limits
-//! [each socket](super::limited_socket), measures the total, and resets connections before the total can end the process.
+//! cgroup v2 counts these buffers towards the memory limit and can't reclaim them. The kernel fills
+//! receive buffers without involving the process, so they can't be charged to the budget in
+//! advance. Instead, the node limits [each socket](super::limited_socket), measures the total, and
+//! resets connections before it gets OOM-killed.
 //!
-//! Followers do this, too, because they forward clients.
+//! Followers do the same, because they forward clients.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -32,7 +33,7 @@ use crate::throttling::source_network;
 /// The lists of TCP sockets in the network namespace: proc_net(5).
 const SOCKET_TABLES: [&str; 2] = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
 
-/// The sockets of this process. Like its control group, they exist once.
+/// The process's client sockets. Global, because the cgroup limit applies to the whole process.
 pub(crate) static SOCKET_MEMORY: SocketMemory = SocketMemory::new();
 
 /// The sockets that carry the data of clients.
@@ -85,7 +86,8 @@ impl SocketMemory {
         };
         let memory_limit = process_memory_limit()?;
         self.set_memory_limit(memory_limit);
-        // The clients that fill the buffers also keep the runtime busy.
+        // Use a dedicated thread, because the clients that fill the buffers also keep the runtime
+        // busy.
         let thread = thread::Builder::new().name(String::from("socket-memory"));
         thread.spawn(move || self.watch(&counter, memory_limit, &gauge))?;
         Ok(())
@@ -157,23 +159,26 @@ impl SocketMemory {
         let limit = socket_limit(memory_limit, resident_bytes()?);
         self.is_exceeded.store(used > limit, Ordering::Relaxed);
         if used > limit {
-            // The total includes closed sockets and those of other processes. The few bytes that ordinary
-            // connections have in flight must not pay for them.
+            // The total includes closed sockets and those of other processes. Don't reset ordinary
+            // connections with a few bytes in flight on their account.
             let kept = memory_limit / SOCKET_MEMORY_SHARE_MIN / 2;
-            // An eighth more than necessary, so that the next packet does not cause another search.
+            // Free an eighth more than necessary, so that the next packet doesn't trigger another
+            // search.
             self.reset_largest(used - (limit - limit / 8), kept)?;
         }
         Ok(())
     }
 
-    /// Resets connections until `excess` bytes are free, or until all buffers have at most `kept` bytes.
+    /// Resets connections until `excess` bytes are freed, or the remaining buffers total at most
+    /// `kept` bytes.
     fn reset_largest(&self, excess: u64, kept: u64) -> io::Result<()> {
         let filled = self.filled_sockets()?;
         let total: u64 = filled.iter().map(|socket| socket.weight).sum();
         let largest = select_victims(filled, excess.min(total.saturating_sub(kept)));
         for filled in &largest {
             if let Some(stream) = filled.item.upgrade() {
-                // This frees both buffers at once, also if the task of the connection is waiting: connect(2).
+                // Disconnecting frees both buffers immediately, even if the connection's task is
+                // blocked. See connect(2).
                 rustix::net::connect_unspec(&*stream.lock())?;
             }
         }
@@ -216,7 +221,8 @@ impl SocketMemory {
 }
 
 impl Registration {
-    /// Returns the maximum size of the socket's receive buffer. `None`: the buffers count towards no limit.
+    /// Returns the maximum receive buffer size, or `None` if socket buffers don't count towards a
+    /// memory limit.
     pub(super) fn receive_buffer_bytes(&self) -> Option<usize> {
         let bytes = self.memory.receive_buffer_bytes.load(Ordering::Relaxed);
         (bytes < usize::MAX).then_some(bytes)
@@ -234,7 +240,7 @@ impl Drop for Registration {
     }
 }
 
-/// Returns the bytes that all buffers may have beside the `resident` bytes of the process.
+/// Returns how much memory socket buffers may use while the process has `resident` bytes.
 fn socket_limit(memory_limit: u64, resident: u64) -> u64 {
     let free = MemoryLevel::empty(memory_limit)
         .full()
@@ -244,7 +250,8 @@ fn socket_limit(memory_limit: u64, resident: u64) -> u64 {
     share.min(free).max(memory_limit / SOCKET_MEMORY_SHARE_MIN)
 }
 
-/// Returns the inode of a line in [`SOCKET_TABLES`], and the sum of `tx_queue` and `rx_queue`. `None`: the heading.
+/// Parses a line of [`SOCKET_TABLES`] into the inode and the sum of `tx_queue` and `rx_queue`.
+/// Returns `None` for the header line.
 fn parse_socket(line: &str) -> Option<(u64, u64)> {
     let mut fields = line.split_ascii_whitespace();
     let (unacknowledged, unread) = fields.nth(4)?.split_once(':')?;

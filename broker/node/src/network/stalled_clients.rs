@@ -1,7 +1,7 @@
-//! Limits the forwarded clients that do not read.
+//! Limits the number of forwarded clients that have stopped reading.
 //!
-//! The leader limits such clients, too, but its close waits behind the output that they do not read. A follower would
-//! keep their connections for ever.
+//! The leader disconnects such clients too, but its close is stuck behind their unread output, so
+//! the follower would otherwise keep them forever.
 
 use std::net::IpAddr;
 
@@ -18,7 +18,7 @@ pub(crate) struct StalledClients {
     connections: Mutex<EvictableConnections>,
 }
 
-/// The place of a stalled client. Dropping the value frees it.
+/// A stalled client's slot, which is freed on drop.
 struct Stall<'a> {
     clients: &'a StalledClients,
     place: Place,
@@ -33,10 +33,11 @@ impl StalledClients {
         }
     }
 
-    /// Counts the client at `peer` as stalled until the caller drops the future. Returns when the client is evicted,
-    /// whose connection then has to end.
+    /// Counts the client at `peer` as stalled until the future is dropped. Completes if the client
+    /// is evicted, in which case the caller must close its connection.
     pub(super) async fn wait_for_eviction(&self, peer: IpAddr) {
-        // The socket of a client that reads more slowly than the leader sends is nearly always full.
+        // Allow a grace period, because a client that is merely slow also has a full socket nearly
+        // all the time.
         sleep(UNREAD_INTERVAL * UNREAD_CHECKS).await;
         let (place, evicted) = {
             let mut connections = self.connections.lock();

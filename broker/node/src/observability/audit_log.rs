@@ -1,5 +1,5 @@
-//! The audit log: logins, changes of the topology, purges, and refused actions. Its events have the target
-//! `audit`, so a filter such as `warn,audit=info` selects them.
+//! The audit log: logins, changes of the topology, purges, and refused actions. Its events have the
+//! target `audit`, so a filter such as `warn,audit=info` selects them.
 //!
 //! | field | meaning |
 //! |---|---|
@@ -23,11 +23,11 @@
 //! * Refused HTTP requests are sampled by user. Their `action` is the method and the path without
 //!   names.
 //!
-//! After each minute, one line has the `count` of the other events and their `source`. The source is
-//! missing if there were too many.
+//! Once a minute, a summary line gives the `count` and `source` of the suppressed events. The
+//! source is omitted if there were too many sources.
 //!
-//! Exclusive and non-durable queues and their bindings are logged at the level
-//! debug, because they change with every client.
+//! Exclusive and non-durable queues and their bindings are logged at debug level, because they
+//! change with every client.
 
 use std::fmt::Display;
 use std::net::IpAddr;
@@ -35,7 +35,7 @@ use std::net::IpAddr;
 use tracing::{Level, Span, debug, enabled, info, warn};
 use warren_core::topology::{AdministrationChange, Change, Destination, Identity, Topology};
 
-/// Logs a login. `refused`: why it failed.
+/// Logs a login attempt. `refused` is the reason if it failed.
 pub(crate) fn login(user: &str, mechanism: &str, refused: Option<&dyn Display>) {
     match refused {
         None => info!(target: "audit", user, mechanism, action = "login", outcome = "ok", "login"),
@@ -45,7 +45,7 @@ pub(crate) fn login(user: &str, mechanism: &str, refused: Option<&dyn Display>) 
     }
 }
 
-/// Logs the number of refused logins without a log line of their own.
+/// Logs how many refused logins weren't logged individually.
 pub(crate) fn logins_refused(source: Option<IpAddr>, count: u64) {
     let source = source.map(tracing::field::display);
     warn!(target: "audit", source, count, action = "login", outcome = "refused", "logins refused");
@@ -69,7 +69,7 @@ pub fn refused(user: &str, action: &str, object: Object<'_>, reason: &str) {
     warn!(target: "audit", user, action, vhost, object, outcome = "refused", reason, "refused");
 }
 
-/// Logs the number of refused HTTP requests without a log line of their own.
+/// Logs how many refused HTTP requests weren't logged individually.
 pub(crate) fn denials(user: Option<&str>, count: u64) {
     warn!(target: "audit", user, count, outcome = "refused", "requests refused");
 }
@@ -92,7 +92,7 @@ pub fn restored(user: &str, vhost: &str, queue: Option<&str>, time: &str) {
     info!(target: "audit", user, action, vhost, object = queue, time, outcome = "ok", "restore");
 }
 
-/// A change of the topology that is not durable yet. It is logged afterwards.
+/// A topology change to be logged once it is durable.
 #[derive(Debug)]
 pub(crate) struct PendingChange {
     /// The span of the request.
@@ -105,8 +105,8 @@ pub(crate) struct PendingChange {
 }
 
 impl PendingChange {
-    /// Returns the change to log, or `None` if no log level includes it. `topology`: the topology
-    /// before the change. `span`: the span of the request.
+    /// Prepares the audit event, or returns `None` if it wouldn't be logged. `topology` is the
+    /// state before the change, and `span` is the request's span.
     pub(crate) fn new(
         identity: &Identity,
         span: &Span,

@@ -1,4 +1,4 @@
-//! The counters, problems, traces and audit log that all tasks write to.
+//! Metrics, health issues, traces and the audit log, which all tasks write to.
 
 pub mod audit_log;
 pub mod metrics;

@@ -1,8 +1,9 @@
-//! Problems of this node that an administrator has to solve.
+//! Health issues on this node that need an administrator.
 //!
-//! Any task can [set](Problems::set) and [clear](Problems::clear) a problem. The broker logs each problem once, and shows it
-//! in `warren_problem`, `GET /api/warren/problems` and `warren status`. The leader of a cluster also receives
-//! the problems of its followers. The operator copies all of them to the conditions of the MessageQueue.
+//! Any task can [set](Problems::set) and [clear](Problems::clear) an issue. The broker logs each
+//! one once and exposes it in `warren_problem`, `GET /api/warren/problems` and `warren status`. The
+//! leader also collects its followers' issues, and the operator copies all of them to the
+//! MessageQueue's conditions.
 
 use std::collections::BTreeMap;
 
@@ -12,55 +13,58 @@ use tracing::{info, warn};
 pub use warren_contract::problems::Problem;
 use warren_platform::wall_clock::unix_seconds;
 
-/// Maximum length of a message in bytes. The rest is removed, because a node sends all its problems in one frame.
+/// Maximum length of an issue's message in bytes. Longer ones are truncated, because a node sends
+/// all its issues in one frame.
 const MESSAGE_BYTES_MAX: usize = 2 << 10;
 
-/// The kinds of problems. A node has at most one problem of each kind.
+/// The kinds of health issue. A node has at most one of each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProblemKind {
     /// A member of a cluster has had no leader for some time.
     NoLeader,
     /// Most voters of a cluster have lost their data, so it cannot elect a leader.
     QuorumLost,
-    /// All nodes of a cluster are empty, and none creates the cluster.
+    /// All nodes are empty, and none is bootstrapping the cluster.
     NoCluster,
     /// A script has run `rabbitmqctl join_cluster` on a standalone broker.
     JoinRefused,
     /// A listed node belongs to another cluster.
     SecondCluster,
-    /// A follower cannot copy the leader's log.
+    /// A follower can't copy the leader's message log.
     CopyFailed,
     /// A follower has no disk space for the leader's records.
     VolumeFull,
-    /// The disk does not respond.
+    /// The disk is unresponsive.
     DiskStalled,
     /// A follower stores records much later than the cluster commits them.
     FollowerLags,
-    /// Another program has deleted or replaced open files of the log.
+    /// Another program has deleted or replaced open message log files.
     FilesMissing,
-    /// A node takes no part in its cluster: the leader lacks confirmed records, or the cluster has continued without it.
+    /// A node has stopped participating, because the leader lacks confirmed records or the cluster
+    /// has moved on without it.
     NodeStopped,
-    /// A node keeps records that the leader lacks, and that may be confirmed.
+    /// A node has quarantined records that the leader lacks and that may have been confirmed.
     RecordsSetAside,
-    /// No majority stores the leader's records.
+    /// The leader can't replicate its records to a majority.
     CommitsStalled,
-    /// Messages have changed on the disk, and no node has them any more.
+    /// Messages are corrupt on disk, and no node has an intact copy.
     MessagesDamaged,
-    /// A message is damaged on the leader, and a node that could have it does not answer.
+    /// A message is corrupt on the leader, and a node that may have a copy is unresponsive.
     MessageUnavailable,
     /// A node cannot read messages that another one has, even after a repair.
     RepairFailed,
-    /// The checkpoint of a follower is damaged.
+    /// A follower's checkpoint is corrupt.
     CheckpointDamaged,
     /// The backup lacks old records, or its destination belongs to another log.
     BackupFailed,
     /// The last scheduled verification of the backup has failed.
     BackupUnverified,
-    /// The backup lacks a manifest of its window, or has moments in the future.
+    /// The backup is missing a manifest in its recovery window, or has recovery points in the
+    /// future.
     BackupWindowBroken,
     /// The nodes of a cluster have different backup destinations.
     BackupDiffers,
-    /// A node cannot fill its data directory from a backup.
+    /// A node can't restore its data directory from a backup.
     RestoreFailed,
     /// A shovel has been unable to move messages for some time.
     ShovelFailed,
@@ -68,13 +72,13 @@ pub enum ProblemKind {
     MigrationFailed,
     /// A migration has lost messages, and no later step has accepted that.
     MigrationLoss,
-    /// The definitions file is not loaded, or only in part.
+    /// The definitions file failed to load, in whole or in part.
     DefinitionsIncomplete,
     /// The server certificate, a revocation list or the last CA for clients has expired.
     TlsExpired,
     /// Changed TLS files are invalid, so the earlier ones are still in use.
     TlsReloadFailed,
-    /// The API server of Kubernetes reviews no tokens, so ServiceAccounts cannot log in.
+    /// Token reviews by the Kubernetes API server are failing, so ServiceAccounts can't log in.
     TokenReviewFailed,
 }
 
@@ -111,7 +115,8 @@ impl ProblemKind {
         Self::TokenReviewFailed,
     ];
 
-    /// Problems of a follower that does not store new messages. They end when it leads.
+    /// Issues that mean a follower isn't storing new messages. They are cleared when it becomes
+    /// leader.
     pub(crate) const OF_FOLLOWERS: [Self; 8] = [
         Self::NodeStopped,
         Self::NoLeader,
@@ -123,7 +128,7 @@ impl ProblemKind {
         Self::FollowerLags,
     ];
 
-    /// Problems of a cluster that gets no leader without an administrator.
+    /// Issues that prevent a leader election until an administrator intervenes.
     pub(crate) const WITHOUT_MAJORITY: [Self; 2] = [Self::QuorumLost, Self::NoCluster];
 
     /// Returns the name in metrics and in the management API.
@@ -162,7 +167,7 @@ impl ProblemKind {
     }
 }
 
-/// The current problems of this node. Clones share them.
+/// The node's current health issues. Clones refer to the same set.
 #[derive(Debug, Clone)]
 pub struct Problems {
     current: watch::Sender<BTreeMap<ProblemKind, Problem>>,
@@ -187,8 +192,9 @@ impl Problems {
         })
     }
 
-    /// Reports a problem, or replaces its message. `message`: a sentence with the affected object, the reason and the
-    /// remedy. Each new message is logged, so it must not contain a number that changes by itself.
+    /// Reports a health issue, or updates its message. `message` should name the affected object,
+    /// the cause and the fix. Every new message is logged, so it must not contain constantly
+    /// changing numbers.
     pub fn set(&self, kind: ProblemKind, message: impl Into<String>) {
         let mut message = message.into();
         message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
@@ -214,7 +220,7 @@ impl Problems {
         }
     }
 
-    /// Reports that a problem is solved. Has no effect without this problem.
+    /// Marks a health issue as resolved, if it was set.
     pub fn clear(&self, kind: ProblemKind) {
         let is_solved = self
             .current
@@ -228,19 +234,19 @@ impl Problems {
         }
     }
 
-    /// Ends the problems that only followers have, because this node leads.
+    /// Clears the follower-only issues when this node becomes leader.
     pub(crate) fn clear_of_follower(&self) {
         for kind in ProblemKind::OF_FOLLOWERS {
             self.clear(kind);
         }
     }
 
-    /// Returns all problems.
+    /// Returns all current health issues.
     pub fn list(&self) -> Vec<Problem> {
         self.current.borrow().values().cloned().collect()
     }
 
-    /// Returns the message of the first of these problems that the node has.
+    /// Returns the message of the first of `kinds` that is currently set.
     pub fn message(&self, kinds: &[ProblemKind]) -> Option<String> {
         let current = self.current.borrow();
         let mut found = kinds.iter().filter_map(|kind| current.get(kind));

@@ -45,7 +45,7 @@ use crate::observability::metrics::TraceMetrics;
 pub(crate) struct Traces {
     jobs: Sender<Job>,
     metrics: TraceMetrics,
-    /// The node follows one in this number of traces.
+    /// Sampling rate: one in this many traces is recorded.
     pub(crate) one_in: NonZeroU32,
 }
 
@@ -122,7 +122,7 @@ impl Tracer {
         }
     }
 
-    /// Handles a session's events. Must be called right after them, because it adds the time.
+    /// Handles a session's trace events. Call this promptly, because it timestamps them.
     pub(crate) fn take(&mut self, events: &mut Vec<TraceEvent>, topology: &Topology) {
         let now = SystemTime::now();
         for event in events.drain(..) {
@@ -204,7 +204,7 @@ impl Exporter {
         }
     }
 
-    /// Waits a moment for more spans, unless a requester waits for a flush.
+    /// Waits briefly for more spans to fill the batch, unless a flush is pending.
     async fn gather(&self, queue: &mut Receiver<Job>, jobs: &mut Vec<Job>) {
         let more = async {
             while jobs.len() < SPANS_AT_ONCE && !matches!(jobs.last(), Some(Job::Flush(_))) {
@@ -213,7 +213,7 @@ impl Exporter {
                 }
             }
         };
-        // After the timeout, the received jobs are handled.
+        // On timeout, send what has arrived so far.
         let _ = timeout(SPANS_DELAY, more).await;
     }
 

@@ -1,4 +1,4 @@
-//! Confirmed messages that did not reach a queue, by virtual host.
+//! Tracks confirmed messages that never reached a queue, per virtual host.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use tracing::warn;
 use warren_core::topology::{QueueRecord, Topology};
 use warren_platform::wall_clock::unix_seconds;
 
-/// Time for which a drop causes a warning. The alerts about drops fire for as long.
+/// How long a dropped message keeps its warning active. The corresponding alerts fire for the same
+/// time.
 pub const RECENT_DROP_MINUTES: i64 = 10;
 
 /// Maximum number of queues with dropped dead letters that the node remembers for each virtual host.
@@ -20,20 +21,20 @@ const QUEUES_MAX: usize = 32;
 /// host. Each of them is a series in Prometheus.
 const EXCHANGES_MAX: usize = 16;
 
-/// The drops in all virtual hosts. Their numbers start at 0 when this node begins to lead.
+/// Dropped-message counts for all virtual hosts. They start at 0 when this node becomes leader.
 #[derive(Debug, Default)]
 pub struct DroppedMessages {
     by_vhost: Mutex<BTreeMap<Arc<str>, VhostDrops>>,
     changed: Notify,
 }
 
-/// The last dropped copy of a virtual host, or the last dropped dead letter of a queue.
+/// When a virtual host last dropped a subscription copy, or a queue last dropped a dead letter.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct LastDrop {
     pub(super) vhost: String,
-    /// `None` for a copy.
+    /// `None` for a subscription copy.
     pub(super) queue: Option<String>,
-    /// Seconds since 1970.
+    /// Unix time in seconds.
     pub(super) at: i64,
 }
 
@@ -44,13 +45,13 @@ pub struct VhostDrops {
     pub copies: Drops,
     /// Messages of AMQP clients that matched no queue, including returned ones, and delayed messages that no queue has accepted.
     pub unroutable: Drops,
-    /// Time of the last unroutable message that looked like a mistake, in seconds since 1970, by
-    /// exchange.
+    /// When each exchange last saw an unroutable message that looked like a mistake, in Unix
+    /// seconds.
     pub misrouted_at: BTreeMap<String, i64>,
     /// Dead letters that were unroutable, that a queue has rejected, or that have exceeded the delivery limit of a queue
     /// without a dead-letter exchange.
     pub dead_letters: Drops,
-    /// The last of these dead letters, by the name of the queue that they have left.
+    /// Recently dropped dead letters, by source queue.
     pub dead_letters_by_queue: BTreeMap<Arc<str>, Drops>,
 }
 
@@ -59,7 +60,7 @@ pub struct VhostDrops {
 pub struct Drops {
     /// Number of messages.
     pub count: u64,
-    /// Time of the last one in seconds since 1970, or 0 without one.
+    /// Unix time of the last drop in seconds, or 0 if there was none.
     pub last_at: i64,
 }
 
@@ -73,8 +74,8 @@ impl Drops {
         self.last_at = self.last_at.max(at);
     }
 
-    /// Counts drops, and returns true for the first ones of each minute. They get a log line, because the counter ends with this
-    /// process, perhaps before a scrape.
+    /// Counts drops, and returns true the first time in each minute. The caller then logs them,
+    /// because the process may exit before the counter is scraped.
     fn add(&mut self, count: u64) -> bool {
         let before = self.last_at;
         self.count += count;
@@ -145,7 +146,7 @@ impl DroppedMessages {
         }
     }
 
-    /// Counts dead letters of `queue` that did not reach a next queue.
+    /// Counts dead letters from `queue` that reached no target queue.
     pub(crate) fn record_dead_letters(&self, queue: &QueueRecord, count: u64) {
         let mut all = self.by_vhost.lock();
         let drops = all.entry(Arc::clone(&queue.vhost)).or_default();
@@ -172,7 +173,7 @@ impl DroppedMessages {
         self.changed.notified().await;
     }
 
-    /// Returns the drops that cause a warning.
+    /// Returns the drops that are recent enough to warn about.
     pub(super) fn recent(&self) -> Vec<LastDrop> {
         let mut recent = Vec::new();
         for (vhost, all) in self.by_vhost.lock().iter() {
@@ -193,7 +194,7 @@ impl DroppedMessages {
         recent
     }
 
-    /// Adds the time of a drop that an earlier leader has counted.
+    /// Restores a drop time recorded by a previous leader.
     pub(super) fn restore(&self, last: &LastDrop) {
         // The clock of that leader may have been ahead.
         let at = last.at.min(unix_seconds());

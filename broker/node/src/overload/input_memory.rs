@@ -1,4 +1,4 @@
-//! Keeps input within its part of the memory budget.
+//! Keeps input within its memory budget.
 //!
 //! A client can fill memory before it has published anything, so the memory alarm doesn't stop it.
 //! Instead, reads get smaller as the input classes fill up, and the largest holders of incomplete
@@ -19,7 +19,7 @@ use crate::limits::{FULL_READ_BYTES, INPUT_SEARCH_INTERVAL, READ_BYTES_MIN};
 pub(crate) fn read_bytes(budget: &Budget) -> usize {
     let incomplete = budget.usage(Class::IncompleteInput);
     if incomplete.is_exceeded() {
-        // Each further connection reads once before it has to wait.
+        // Keep this tiny, since every connection gets one more read before it is paused.
         return FULL_READ_BYTES;
     }
     let room = incomplete
@@ -47,7 +47,8 @@ impl InputEviction {
         usage.is_exceeded()
     }
 
-    /// A search visits every connection, and thousands of them may ask for one.
+    /// Rate-limits the search, which visits every connection and may be requested by thousands of
+    /// them.
     fn is_search_due(&self) -> bool {
         let mut last = self.last_search.lock();
         let is_due = last.is_none_or(|at| at.elapsed() >= INPUT_SEARCH_INTERVAL);

@@ -1,8 +1,8 @@
 //! Reserves memory for large messages before a shard reads them from the message log.
 //!
 //! Shards run in parallel, and each may have the same large message at the head of a queue. Small
-//! deliveries need a reservation too, but only once their shard has used up its part of the output
-//! memory.
+//! deliveries need a reservation too, but only once their shard has used up its portion of the
+//! output budget.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ use warren_core::limits::{
 
 use crate::connections::output_memory::soft_limit;
 
-/// A message briefly exists twice: as read from the disk, and as frames or as a dead letter.
+/// Copies of a large message that briefly coexist: one as read from disk, and one as frames or as a
+/// dead letter.
 const COPIES: u64 = 2;
 
 /// The reservations of one shard.
@@ -34,7 +35,8 @@ impl Reservations {
         }
     }
 
-    /// Reserves memory for a message until [`Self::end_turn`]. Returns false if there is too little.
+    /// Reserves memory for a message until [`Self::end_turn`]. Returns false if the budget doesn't
+    /// admit it.
     pub(crate) fn reserve(&mut self, bytes: u32, purpose: MemoryPurpose) -> bool {
         let bytes = u64::from(bytes);
         match purpose {
@@ -61,8 +63,8 @@ impl Reservations {
         }
     }
 
-    /// Ends the reservations after the shard has passed on its output. `in_flight` is the size of its
-    /// dead letters that haven't reached their next queues.
+    /// Releases the reservations once the shard has passed on its output. `in_flight` is the size
+    /// of its dead letters that haven't reached their target queues.
     pub(crate) fn end_turn(&mut self, in_flight: u64) {
         self.deliveries.set(0);
         // Small dead letters need no reservation, so they must not use up the memory of the large ones.

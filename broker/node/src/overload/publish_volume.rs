@@ -1,8 +1,8 @@
-//! Measures how much each user publishes, so that the memory alarm does not block users who publish
-//! little.
+//! Tracks each user's publish volume, so that low-volume publishers can be exempt from the memory
+//! alarm.
 //!
-//! Publishers at a low rate cannot fill the memory between the watermark and the hard stop. The alarm
-//! then blocks only users with many publishes.
+//! They publish too slowly to fill the memory between the watermark and the hard stop, so the alarm
+//! only needs to block heavy publishers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,26 +15,28 @@ use warren_core::session::Counts;
 use crate::limits::{LIGHT_BYTES_PER_SECOND, PUBLISHING_USERS};
 use crate::throttling::lru_cache;
 
-/// Memory of a message in each of its queues.
+/// Memory that a message takes in each queue it is routed to.
 const COPY_BYTES: u64 = 64;
 
-/// Microseconds at [`LIGHT_BYTES_PER_SECOND`] that a user may publish at once.
+/// Burst that a low-volume publisher may send, in microseconds' worth of
+/// [`LIGHT_BYTES_PER_SECOND`].
 const BURST_MICROS: u64 = 4_000_000;
 
-/// Maximum microseconds for which earlier publishes count.
+/// Longest time that past publishes count against a user, in microseconds.
 const MAX_DEBT_MICROS: u64 = 600_000_000;
 
-/// The publishes of all users.
+/// Publish volumes by user.
 #[derive(Debug)]
 pub(crate) struct PublishVolumes {
     by_user: Mutex<LruCache<Arc<str>, Arc<PublishVolume>>>,
 }
 
-/// The publishes of one user on all connections.
+/// One user's publish volume across all connections.
 #[derive(Debug)]
 pub(crate) struct PublishVolume {
     began: Instant,
-    /// Microseconds after `began` until which the user has used its rate.
+    /// When the user's publishes so far will have been paid off at the low-volume rate, in
+    /// microseconds after `began`.
     used_until: AtomicU64,
 }
 
@@ -45,7 +47,7 @@ impl PublishVolumes {
         }
     }
 
-    /// Returns the volume that all connections of a user share. It remains after they have closed.
+    /// Returns a user's publish volume, which is common to all their connections and outlives them.
     pub(crate) fn of_user(&self, user: &str, now: Instant) -> Arc<PublishVolume> {
         let user = Arc::from(user);
         let mut by_user = self.by_user.lock();
@@ -75,18 +77,19 @@ impl PublishVolume {
         let now = self.micros(now);
         let used_until = self.used_until.load(Ordering::Relaxed).max(now)
             + bytes * 1_000_000 / LIGHT_BYTES_PER_SECOND;
-        // If two connections publish at the same moment, one of them may not count.
+        // Not atomic: if two connections publish simultaneously, one update may be lost.
         self.used_until
             .store(used_until.min(now + MAX_DEBT_MICROS), Ordering::Relaxed);
     }
 
-    /// Returns whether the user publishes at most [`LIGHT_BYTES_PER_SECOND`].
+    /// Returns whether the user is a low-volume publisher, averaging at most
+    /// [`LIGHT_BYTES_PER_SECOND`].
     pub(crate) fn is_light(&self, now: Instant) -> bool {
         self.used_until.load(Ordering::Relaxed) <= self.micros(now) + BURST_MICROS
     }
 
     fn micros(&self, now: Instant) -> u64 {
-        // The node does not run for 500,000 years.
+        // The cast would overflow only after 500,000 years.
         now.saturating_duration_since(self.began).as_micros() as u64
     }
 }

@@ -1,6 +1,7 @@
-//! The times of the last drops in the virtual hosts of teams, stored in a global parameter.
+//! Persists when tenants' virtual hosts last dropped messages, in a global parameter.
 //!
-//! A leader can stop before Prometheus or the operator has seen a drop. The next leader then reports it.
+//! If the leader stops before Prometheus or the operator has seen a drop, the next leader reports
+//! it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,10 +22,11 @@ use super::vhost_quotas::VhostQuotas;
 use crate::mailbox::metadata::MetadataHandle;
 use crate::mailbox::stopping::Stopping;
 
-/// Minimum time between two writes. Each one changes the topology, which empties the route caches of connections.
+/// Minimum interval between writes. Each write changes the topology, which clears every
+/// connection's route cache.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Keeps the times of drops through a restart or a change of the leader.
+/// Preserves drop times across restarts and leader changes.
 pub(crate) struct RecentDrops {
     pub(crate) quotas: Arc<VhostQuotas>,
     pub(crate) topology: Arc<ArcSwap<Topology>>,
@@ -101,7 +103,8 @@ impl RecentDrops {
     }
 }
 
-/// Encodes as many drops as fit into a parameter. Copies come first, because a team has only one entry for them.
+/// Encodes as many drops as fit into a parameter. Subscription copies come first, because each
+/// tenant has only one such entry.
 fn encode(mut drops: Vec<LastDrop>) -> String {
     drops.sort_by_key(|it| (it.queue.is_some(), std::cmp::Reverse(it.at)));
     let mut length = "[]".len();

@@ -1,20 +1,22 @@
-//! The account of a virtual host's `max-stored-bytes`.
+//! Accounting for a virtual host's storage quota, `max-stored-bytes`.
 //!
-//! Consumers have to empty a full virtual host, and many of them can't work without publishing. Rejected messages also grow on
-//! their way to a dead-letter queue. So beyond its limit, a virtual host has a *reserve* of another quarter.
+//! Consumers have to drain a full virtual host, and many can't work without publishing. Rejected
+//! messages also grow on their way to a dead-letter queue. A virtual host therefore has a *reserve*
+//! of another quarter on top of its quota.
 //!
-//! The reserve belongs to the virtual host, so neither time nor more connections enlarge it. It becomes free when
-//! messages leave any queue. If publishes that were on their way have exceeded the limit, the reserve begins behind them.
+//! The reserve is per virtual host, so neither waiting nor opening more connections enlarges it. It
+//! is replenished as messages leave any queue. If in-flight publishes overshot the quota, the
+//! reserve starts above them.
 
 use tokio::time::Instant;
 
 use crate::limits::QUOTA_INTERVAL;
 
-/// Bytes that a queue may count for a message besides its names, header and body.
+/// Per-message overhead that a queue may count on top of the names, header and body.
 const MESSAGE_OVERHEAD: u64 = 64;
 
-/// The unmeasured bytes of a virtual host before its first measurement. The value is so large that a measurement is due at
-/// once, and no space is granted until then.
+/// Placeholder for a virtual host's unmeasured bytes before its first measurement. It is large
+/// enough to trigger a measurement immediately and to refuse all reservations until then.
 pub(super) const UNKNOWN: u64 = u64::MAX / 4;
 
 /// How far a request may fill the virtual host.
@@ -34,7 +36,7 @@ pub(super) struct StoredBytes {
     limit: Option<u64>,
     /// Size of the messages at the last measurement.
     measured: u64,
-    /// Bytes that went to queues after that measurement began.
+    /// Bytes routed to queues since the last measurement began.
     unmeasured: u64,
     /// An earlier value of `unmeasured`, with its time.
     mark: Option<(Instant, u64)>,
@@ -42,7 +44,7 @@ pub(super) struct StoredBytes {
     reserved: u64,
     /// The size at which the reserve begins, at least the limit.
     reserve_start: u64,
-    /// An upper bound of the granted bytes since the virtual host was last below its limit.
+    /// Upper bound on the bytes granted since the virtual host was last below its quota.
     granted: u64,
     is_full: bool,
 }
@@ -88,7 +90,8 @@ impl StoredBytes {
         self.is_full
     }
 
-    /// Returns whether half of the bytes that were free at the last measurement have gone to queues.
+    /// Returns whether a measurement is due, because half of the space that was free at the last
+    /// one has been used.
     pub(super) fn is_due(&self) -> bool {
         self.limit
             .is_some_and(|limit| self.unmeasured > limit.saturating_sub(self.measured) / 2)
@@ -136,8 +139,8 @@ impl StoredBytes {
         self.granted += bytes + messages * MESSAGE_OVERHEAD;
     }
 
-    /// Records a measurement. `covered`: the result of [`Self::begin_measurement`]. Returns true if the virtual host
-    /// has become full, or is no longer full.
+    /// Records a measurement, with `covered` from [`Self::begin_measurement`]. Returns whether the
+    /// virtual host changed between full and not full.
     pub(super) fn set_measured(&mut self, bytes: u64, covered: u64) -> bool {
         self.measured = bytes;
         self.unmeasured -= covered;
@@ -151,7 +154,8 @@ impl StoredBytes {
         if !self.is_full {
             self.granted = self.granted.min(self.reserved + self.unmeasured);
         }
-        // The start follows the size down, but up only as far as grants cannot explain the size.
+        // The start of the reserve follows the size down, but rises only for growth that grants
+        // don't explain.
         let without_grants = bytes.saturating_sub(self.granted);
         self.reserve_start = self.reserve_start.clamp(without_grants, bytes).max(limit);
         self.is_full != was_full

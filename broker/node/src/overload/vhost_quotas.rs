@@ -1,8 +1,9 @@
-//! Limits of stored and published bytes in a virtual host. They only affect the publishers of that virtual host.
+//! Storage quotas and publish rate limits of virtual hosts. Each affects only that virtual host's
+//! publishers.
 //!
-//! The connections of a virtual host share one rate limiter. For stored bytes, a task asks the shards for the size
-//! of the queues. It does so every second, and earlier when publishers have sent half of the bytes that were free.
-//! A full virtual host has a reserve for the publishes and dead letters that help to empty it.
+//! All connections of a virtual host use one rate limiter. For the storage quota, a task asks the
+//! shards for queue sizes every second, or sooner once publishers have used half of the free space.
+//! A full virtual host has a reserve for the publishes and dead letters that help to drain it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,7 +29,8 @@ use crate::mailbox::stopping::Stopping;
 use crate::statistics::Statistics;
 use crate::throttling::rate_limiter::ByteRateLimiter;
 
-/// The reason for a refused move in a full virtual host.
+/// Reason given when messages can't be moved because a virtual host has used up its quota and
+/// reserve.
 const NO_RESERVE: &str = "the virtual host has used up max-stored-bytes and its reserve; consume or purge messages first";
 
 /// The reason in `connection.blocked` if a virtual host may publish 0 bytes per second.
@@ -45,7 +47,7 @@ pub struct VhostQuotas {
     pub(crate) workers: Workers,
 }
 
-/// The limits of one virtual host, and their use. Other limits get a new value.
+/// One virtual host's quota and its usage. It is replaced when the limits change.
 #[derive(Debug)]
 pub struct VhostQuota {
     pub(crate) limits: VhostLimits,
@@ -61,7 +63,7 @@ pub struct VhostQuota {
     due: Arc<Notify>,
 }
 
-/// Space in a virtual host for bytes on their way to queues. The holder drops it when they have gone there.
+/// Storage quota reserved for bytes on their way to queues. Drop it once they have been sent there.
 #[derive(Debug)]
 pub(crate) struct Reservation {
     quota: Arc<VhostQuota>,
@@ -91,13 +93,14 @@ impl Drop for Reservation {
 }
 
 impl VhostQuotas {
-    /// Returns the quota of a virtual host. `None`: it has no limits of bytes.
+    /// Returns a virtual host's quota, or `None` if it has no byte limits.
     pub fn get(&self, vhost: &str) -> Option<Arc<VhostQuota>> {
         self.by_vhost.read().get(vhost).cloned()
     }
 
-    /// Returns whether a subscriber gets its copies of a message with `bytes`. A full virtual host gets none, because the
-    /// publisher belongs to another one and must not wait.
+    /// Returns whether a subscribing virtual host accepts its copies of a message of size `bytes`.
+    /// A full one drops them, because the publisher belongs to another virtual host and must not be
+    /// blocked.
     pub(crate) fn admit_copies(&self, copies: SubscriberCopies<'_>, bytes: u64) -> bool {
         let quota = self.get(copies.vhost);
         if copies.are_too_expensive || quota.as_ref().is_some_and(|quota| quota.is_full()) {
@@ -152,7 +155,7 @@ impl VhostQuotas {
 }
 
 impl VhostQuota {
-    /// `before`: the quota with the previous limits.
+    /// Creates a quota, carrying usage over from `before`, the quota that it replaces.
     fn new(limits: VhostLimits, before: Option<&Self>, due: Arc<Notify>) -> Self {
         let per_second = limits.max_published_bytes_per_second;
         let mut stored = StoredBytes::new(
@@ -174,7 +177,7 @@ impl VhostQuota {
         }
     }
 
-    /// Returns the limiter of published bytes.
+    /// Returns the publish rate limiter.
     pub(crate) fn rate(&self) -> Option<&ByteRateLimiter> {
         self.rate.as_ref()
     }
@@ -197,13 +200,14 @@ impl VhostQuota {
         (self.limits.max_published_bytes_per_second == Some(0)).then_some(NO_RATE)
     }
 
-    /// Returns whether each message needs a reservation.
+    /// Returns whether the storage quota is reached, in which case every message needs a
+    /// reservation.
     pub(crate) fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Relaxed)
     }
 
-    /// Counts the publishes of a client, and requests a measurement if they may fill the virtual host.
-    /// `are_granted`: they have a reservation.
+    /// Counts a client's publishes, and requests a measurement if they could fill the virtual host.
+    /// `are_granted` says whether they had a reservation.
     pub(crate) fn record_publishes(&self, counts: &Counts, are_granted: bool) {
         if counts.received == 0 {
             return;

@@ -1,13 +1,15 @@
-//! The files of pages.
+//! The temporary files that hold paged-out data.
 //!
-//! A file is deleted right after its creation, so the kernel frees its space when the last page is dropped or the
-//! process ends. Pages are appended, and no byte of a file is written twice. A page of a queue is a series of messages:
+//! A file is unlinked right after it is created, so the kernel frees its space when the last page
+//! is dropped or the process ends. Pages are appended, and no byte of a file is written twice. A
+//! page of a queue is a series of messages:
 //!
 //! ```text
 //! message  checksum u32 | layout, 8 bytes | bytes of the message
 //! ```
 //!
-//! The checksum is a CRC-32C of the message's offset in the file, its [layout](Message::layout) and its bytes.
+//! The checksum is a CRC-32C of the message's offset in the file, its [layout](Message::layout) and
+//! its bytes.
 
 use std::fs::{self, File};
 use std::io::{self, IoSliceMut};
@@ -27,13 +29,14 @@ use warren_core::queue::{Page, PagedMessage};
 use super::upkeep::{PageFile, Upkeep};
 use crate::limits::PAGE_BYTES;
 
-/// Name of a file during its creation.
+/// Temporary name of a page file, until it is unlinked.
 const FILE_NAME: &str = "pages";
 
-/// Length after which the next file begins. File systems without holes free only whole files.
+/// File size at which a new page file is started. File systems without hole punching can free only
+/// whole files.
 const FILE_BYTES: u64 = 256 << 20;
 
-/// Bytes of checksum and layout.
+/// Size of the checksum and layout that precede each paged message.
 const HEAD_LEN: usize = 12;
 
 /// Appends pages to the newest file.
@@ -59,7 +62,7 @@ impl PageFiles {
         &self.directory
     }
 
-    /// Writes `messages` as one page, and returns their places. Does not sync.
+    /// Writes `messages` as one page and returns their locations. Doesn't sync.
     pub(super) fn write(&mut self, messages: &[Message]) -> io::Result<Vec<PagedMessage>> {
         let size: usize = messages.iter().map(Message::size).sum();
         let len = HEAD_LEN * messages.len() + size;
@@ -81,13 +84,14 @@ impl PageFiles {
         Ok(places)
     }
 
-    /// Writes `bytes` as one page without a format. Does not sync.
+    /// Writes `bytes` as one raw page. Doesn't sync.
     pub(super) fn write_bytes(&mut self, bytes: &[u8]) -> io::Result<FilePage> {
         let len = bytes.len();
         self.append(len, len, |file, start| file.write_all_at(bytes, start))
     }
 
-    /// Adds a page of `len` bytes, which `write` fills from the given offset on. `size`: see [`Page::size`].
+    /// Appends a page of `len` bytes, which `write` fills starting at the given offset. For `size`,
+    /// see [`Page::size`].
     fn append(
         &mut self,
         len: usize,
@@ -142,7 +146,7 @@ fn write_messages(file: &File, mut start: u64, messages: &[Message]) -> io::Resu
             buffer.extend_from_slice(bytes);
             continue;
         }
-        // A copy of a large message would need the memory that is short.
+        // Write a large message directly rather than copying it, since memory is already short.
         for part in [&buffer[..], bytes] {
             file.write_all_at(part, start)?;
             start += part.len() as u64;

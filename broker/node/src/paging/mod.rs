@@ -1,10 +1,12 @@
 //! Writes transient messages to disk when memory is short.
 //!
-//! Memory is short from half of the watermark on, so a backlog does not reach the memory alarm. Each shard then keeps a
-//! small allowance in memory, and [pages the rest out](Shard::page_out). No publisher waits for a sync. A shard stops
-//! accepting inputs only while the disk is so far behind that the kernel's buffers would use the memory instead.
+//! Paging starts at half of the watermark, so that a backlog doesn't trigger the memory alarm. Each
+//! shard then keeps a small allowance in memory, and [pages the rest out](Shard::page_out). No
+//! publisher waits for a sync. A shard stops accepting inputs only while the disk is so far behind
+//! that the kernel's buffers would use the memory instead.
 //!
-//! [`mod@file`] has the format and the life of the files. They also hold the [`output`] of busy consumers.
+//! [`mod@file`] describes the format and lifetime of the page files, which also hold the [`output`]
+//! of busy consumers.
 
 mod file;
 mod output;
@@ -35,7 +37,7 @@ use output::OutputPages;
 pub(crate) use output::{OutputPage, PageOutError};
 use upkeep::{SYNC_BYTES, Upkeep};
 
-/// Time after a failed write until the next one.
+/// Delay before paging is retried after a failed write.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Minimum time between two searches for shared messages that no queue has in memory any more.
@@ -57,16 +59,17 @@ pub(crate) struct Paging {
     alarms: Arc<Alarms>,
     space: DiskMonitor,
     upkeep: Upkeep,
-    /// One shard writes at a time. Two would each write a message that they share.
+    /// Serializes writes, so that two shards don't both write a message that they have in common.
     writer: Mutex<PageWriter>,
     output: Arc<OutputPages>,
 }
 
 impl Paging {
-    /// Creates no file before the first page. `paged_bytes` counts the size of all pages.
+    /// Starts the background thread. No file is created until the first page is written.
+    /// `paged_bytes` tracks the total size of all pages.
     ///
     /// # Errors
-    /// A thread cannot be started.
+    /// The thread can't be spawned.
     pub(crate) fn start(
         data_dir: PathBuf,
         alarms: Arc<Alarms>,
@@ -99,7 +102,7 @@ impl Paging {
         if self.is_disk_behind() {
             return PagingState::WaitsForDisk;
         }
-        // Half of the allowance stays, so that the next pages are not tiny.
+        // Page down to half of the allowance, so that later pages aren't tiny.
         block_in_place(|| self.write(shard, allowance / 2))
     }
 
@@ -123,7 +126,7 @@ impl Paging {
         };
         writer.forget_unused();
         drop(writer);
-        // Pages must leave the reserve of the volume to the log.
+        // Measure now, so that pages don't eat into the disk reserve that the message log needs.
         self.space.measure();
         state
     }
@@ -138,7 +141,7 @@ impl Paging {
             return;
         };
         if self.alarms.current().memory().is_some() {
-            // Even a few messages can keep the large buffers in which they have arrived.
+            // Page out everything: even a few messages can pin the large buffers they arrived in.
             allowance = 0;
         }
         for shard in shards {
@@ -148,7 +151,7 @@ impl Paging {
     }
 }
 
-/// Puts messages into pages, and those for several queues only once.
+/// Writes messages to pages, storing a message only once even if several queues hold it.
 struct PageWriter {
     files: PageFiles,
     /// Paged messages that other queues may still have in memory, by their address.
@@ -158,9 +161,9 @@ struct PageWriter {
     failed_at: Option<Instant>,
 }
 
-/// The place of a shared message on disk.
+/// The on-disk location of a message held by several queues.
 struct SharedCopy {
-    /// Keeps other messages from getting the same address.
+    /// Keeps the allocation alive, so that no other message reuses its address.
     message: Message,
     page: Weak<dyn Page>,
     offset: u32,
@@ -182,7 +185,7 @@ impl PageWriter {
         }
     }
 
-    /// Calls `write`, unless another write has just failed. Logs the beginning and the end of failures.
+    /// Calls `write` unless a write failed recently. Logs when failures start and stop.
     fn attempt<T>(&mut self, write: impl FnOnce(&mut Self) -> io::Result<T>) -> Option<T> {
         if self
             .failed_at
@@ -244,7 +247,7 @@ impl PageWriter {
         fitting.count().max(1)
     }
 
-    /// Returns the place of a message that another queue has paged out.
+    /// Returns the location of a message that another queue has already paged out.
     fn copy_of(&self, message: &Message) -> Option<PagedMessage> {
         if !message.is_shared() {
             return None;

@@ -1,4 +1,4 @@
-//! Output of connections on disk, while their consumers do not read.
+//! Stores connections' output on disk while their consumers aren't reading.
 
 use std::collections::HashMap;
 use std::io;
@@ -17,7 +17,7 @@ use crate::limits::{
     PAGED_OUTPUT_READERS, UNREAD_INTERVAL,
 };
 
-/// The reason for which output stays in memory.
+/// Why output couldn't be paged out.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 pub(crate) enum PageOutError {
     #[error("the disk is too slow for unread output")]
@@ -28,7 +28,8 @@ pub(crate) enum PageOutError {
     WriteFailed,
 }
 
-/// The use of the disk by all connections. Each one that waits for the disk needs a thread, so they take turns.
+/// Disk usage and I/O permits for all paged output. Concurrency is limited because each connection
+/// that waits for the disk occupies a thread.
 #[derive(Debug)]
 pub(super) struct OutputPages {
     bytes_by_vhost: Mutex<HashMap<String, u64>>,
@@ -47,9 +48,10 @@ impl Default for OutputPages {
 }
 
 impl OutputPages {
-    /// Reserves space for a page of `len` bytes. A virtual host gets half of the bytes that the others leave of `limit`.
+    /// Reserves disk space for a page of `len` bytes. A virtual host may use half of what the
+    /// others leave of `limit`.
     fn reserve(self: &Arc<Self>, vhost: &str, len: usize, limit: u64) -> Option<Space> {
-        // Tiny pages would need more memory for their lists than they free.
+        // Count a minimum size, because tracking a tiny page takes more memory than it frees.
         let bytes = len.max(PAGED_OUTPUT_PART_BYTES) as u64;
         let mut by_vhost = self.bytes_by_vhost.lock();
         let own = by_vhost.get(vhost).copied().unwrap_or(0);
@@ -96,7 +98,7 @@ impl Paging {
         let Some(space) = self.output.reserve(vhost, bytes.len(), self.output_limit()) else {
             return Err(PageOutError::NoSpace);
         };
-        // The connection does not serve its client meanwhile.
+        // Bound the wait, because the connection isn't serving its client in the meantime.
         let turn = timeout(UNREAD_INTERVAL, self.output.writer.acquire()).await;
         if turn.is_err() || self.is_disk_behind() {
             return Err(PageOutError::DiskIsBehind);
@@ -119,7 +121,8 @@ impl Paging {
     }
 }
 
-/// Bytes of one connection on disk. They return in small parts, because the client can stop reading again.
+/// A page of one connection's output. It is read back in small chunks, because the client may stop
+/// reading again.
 #[derive(Debug)]
 pub(crate) struct OutputPage {
     page: FilePage,
@@ -132,7 +135,7 @@ pub(crate) struct OutputPage {
 }
 
 impl OutputPage {
-    /// `page` contains `bytes`.
+    /// Wraps `page`, to which `bytes` have been written.
     fn new(page: FilePage, bytes: &[u8], space: Space) -> Self {
         let parts = bytes.chunks(PAGED_OUTPUT_PART_BYTES);
         Self {

@@ -16,7 +16,7 @@ use prometheus::IntGauge;
 use rustix::fs::{FallocateFlags, fallocate};
 use tracing::error;
 
-/// Bytes of new pages after which the thread syncs.
+/// Bytes of new pages that trigger a sync.
 pub(super) const SYNC_BYTES: u64 = 4 << 20;
 
 /// File systems free space in blocks of this size.
@@ -37,23 +37,23 @@ impl PageFile {
         }
     }
 
-    /// Frees the blocks of `range` that no other page has a part of.
+    /// Frees the blocks in `range` that no other page overlaps.
     fn punch_hole(&self, range: Range<u64>) {
         let hole = self.free.lock().add(range);
         if !hole.is_empty() {
             let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-            // If the file system has no holes, the space is freed with the file.
+            // Without hole punching, the space is freed along with the file.
             let _ = fallocate(&self.file, mode, hole.start, hole.end - hole.start);
         }
     }
 }
 
-/// The ranges of dropped pages, merged: ends by start.
+/// The merged ranges of dropped pages, as a map from start to end.
 #[derive(Debug, Default)]
 struct FreeRanges(BTreeMap<u64, u64>);
 
 impl FreeRanges {
-    /// Adds a range, and returns the blocks that have become free by it.
+    /// Adds a range and returns the whole blocks that it frees.
     fn add(&mut self, range: Range<u64>) -> Range<u64> {
         let start = match self.0.range(..range.start).next_back() {
             Some((start, end)) if *end == range.start => *start,
@@ -72,7 +72,7 @@ enum Work {
     Release(Arc<PageFile>, Range<u64>),
 }
 
-/// A handle of the thread, which ends with the last clone.
+/// A handle to the background thread, which exits when the last clone is dropped.
 #[derive(Debug, Clone)]
 pub(super) struct Upkeep(Arc<Handle>);
 
@@ -84,7 +84,7 @@ struct Handle {
 }
 
 impl Upkeep {
-    /// `paged_bytes` counts the size of all pages.
+    /// Spawns the thread. `paged_bytes` tracks the total size of all pages.
     pub(super) fn start(paged_bytes: IntGauge) -> io::Result<Self> {
         let (work, received) = channel();
         let unsynced = Arc::<AtomicU64>::default();

@@ -1,4 +1,4 @@
-//! How far dead letters may fill memory. No client is involved, so no alarm can block them.
+//! Limits the memory that dead letters may use. They have no publisher for an alarm to block.
 
 use warren_budget::MemoryLevel;
 use warren_core::queue::DeadLetterReason;
@@ -6,7 +6,7 @@ use warren_core::queue::DeadLetterReason;
 #[cfg(doc)]
 use crate::limits::DEAD_LETTER_MEMORY_INTERVAL;
 
-/// The minimum of [`DeadLetterAllowance::first`] below the hard stop.
+/// Lower bound for [`DeadLetterAllowance::first`] while memory is below the hard stop.
 const SLOW_DEAD_LETTER_BYTES: u64 = 16 << 10;
 
 /// The bytes by which dead letters may grow in each [`DEAD_LETTER_MEMORY_INTERVAL`] of a memory alarm.
@@ -18,9 +18,9 @@ pub(super) struct DeadLetterAllowance {
     pub(super) repeated: u64,
 }
 
-/// Lets dead letters use a third of the memory between the watermark and the hard stop. Beyond that,
-/// messages from clients continue slowly, because the consumers of their next queues may be the ones
-/// that free memory.
+/// Lets dead letters use a third of the memory between the watermark and the hard stop. Beyond
+/// that, messages from clients continue slowly, because the consumers of their target queues may be
+/// the ones that free memory.
 pub(super) fn dead_letter_allowance(level: MemoryLevel) -> DeadLetterAllowance {
     if level.in_use >= level.hard_stop() {
         return DeadLetterAllowance::default();

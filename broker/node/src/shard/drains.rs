@@ -1,5 +1,5 @@
-//! Drained pods and addresses. Their consumers get no new jobs, so that a pod can stop without returning
-//! messages.
+//! Drains pods and addresses: their consumers get no new deliveries, so that a pod can stop without
+//! requeueing messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub struct Drains {
     by_client: Mutex<BTreeMap<ClientId, Vec<Drain>>>,
     topology: Arc<ArcSwap<Topology>>,
     connections: Arc<Connections>,
-    /// Has the channels to the shards.
+    /// Used for its channels to the shards.
     statistics: Arc<Statistics>,
 }
 
@@ -37,20 +37,22 @@ struct Drain {
     until: Instant,
     /// Connections for which shards have been notified. Some may have closed.
     connections: BTreeSet<ConnectionId>,
-    /// Ends the drain when its time is over.
+    /// Ends the drain when it expires.
     _end: AbortOnDropHandle<()>,
 }
 
 #[derive(Debug)]
 struct DrainedQueues {
-    /// `None`: all queues except temporary ones. A job can need its reply queue to end.
+    /// `None` selects all queues except temporary ones, because a job may need its reply queue to
+    /// finish.
     selectors: Option<Vec<QueueSelector>>,
     topology: Arc<ArcSwap<Topology>>,
 }
 
 impl DrainScope for DrainedQueues {
     fn contains(&self, queue: QueueId) -> bool {
-        // A client can consume only from a queue of the published topology, also if the queue is newer than the drain.
+        // Any queue that a client consumes from is in the current topology, even if it is newer
+        // than the drain.
         let topology = self.topology.load();
         let Some(queue) = topology.queue_by_id(queue) else {
             return false;
@@ -91,11 +93,12 @@ impl Drains {
         }
     }
 
-    /// Drains the consumers that `client` has on the selected queues, or without `selectors` on all queues except temporary
-    /// ones. `time` replaces that of an earlier drain of the same queues.
+    /// Drains `client`'s consumers on the selected queues, or on all non-temporary queues if
+    /// `selectors` is `None`. Repeating a drain of the same queues resets its duration to `time`.
     ///
-    /// Returns the client's unacknowledged messages of these queues. Each claimant without a connection counts as one, because
-    /// it can be this client. Once the number is 0, the client holds no message until the drain ends.
+    /// Returns how many unacknowledged messages the client holds from those queues. Each
+    /// disconnected client that may still resume its deliveries counts as one, because it could be
+    /// this client. Once the count is 0, it stays 0 until the drain ends.
     ///
     /// # Errors
     /// See [`DrainError`].

@@ -1,4 +1,4 @@
-//! The entries of a shard on their way through the log.
+//! Submits a shard's entries to the message log and tracks them until they commit.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,14 +12,14 @@ use warren_storage::{Kind, LogHandle, Record, RecordError, Tag};
 
 use crate::node_log::log::{NodeLog, location};
 
-/// Entries that may be uncommitted at once. Further commands wait in the shard and share the next
-/// entry, so batches form without a timer.
+/// Maximum number of uncommitted entries per shard. Further commands accumulate for the next entry,
+/// so batches form without a timer.
 const IN_FLIGHT_ENTRIES: u64 = 4;
 
 /// Errors from sending an entry to the log.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SendError {
-    /// The entry cannot be a record of the log.
+    /// The entry can't be encoded as a log record.
     #[error("cannot write the entry to the message log: {0}")]
     Unfit(#[from] RecordError),
     /// The log has failed, or the node is stopping.
@@ -94,7 +94,8 @@ impl Entries {
                 self.waiting.push_front(entry);
                 break;
             };
-            // No other shard appends until then, so a shared message is stored before all links to it.
+            // No other shard can append while we hold the reservation, so a message is always
+            // stored before any link to it.
             place.append(self.record(entry)?);
         }
         Ok(())
@@ -111,7 +112,7 @@ impl Entries {
         self.committed = id;
     }
 
-    /// Returns the record of an entry that has the next place in the log.
+    /// Builds the record for the entry that is about to be appended.
     fn record(&self, entry: WaitingEntry) -> Result<Record, RecordError> {
         let tag = Tag {
             kind: Kind::Entry,

@@ -1,5 +1,5 @@
-//! The task of a shard. It passes inputs to the shard's state machine, entries to the log, and
-//! events to connections.
+//! The task that drives a shard. It passes inputs to the shard's state machine, entries to the
+//! message log, and events to connections.
 
 mod dead_letter_memory;
 pub(crate) mod dead_letters;
@@ -64,7 +64,7 @@ pub(crate) struct ShardTask {
     deletions: Deletions,
     statistics: Arc<Statistics>,
     metrics: Metrics,
-    /// Maximum bytes that may wait for the log. Beyond it, the task receives no inputs.
+    /// Maximum bytes waiting for the message log. Beyond this, the task stops receiving inputs.
     waiting_bytes: usize,
     /// During a disk alarm, the task receives all inputs, because they include acknowledgements
     /// that free disk space.
@@ -77,7 +77,7 @@ pub(crate) struct ShardTask {
     last_flush: u64,
     /// Compactions that are being written, oldest first.
     compactions: VecDeque<Arc<Compaction>>,
-    /// The time at which waiting settlements are logged, even without an urgent command.
+    /// When pending settlements are written even if no urgent command has arrived.
     settle_at: Option<Instant>,
     timer: Timer,
     /// The times at which uncommitted entries were proposed, oldest first.
@@ -94,7 +94,7 @@ pub(crate) struct ShardTask {
     quotas: Arc<VhostQuotas>,
     paging: Arc<Paging>,
     paging_state: PagingState,
-    /// This shard's part of the node's backlog reserve.
+    /// This shard's contribution to the node's backlog reserve.
     backlog_reserve: u64,
 }
 
@@ -190,8 +190,7 @@ impl ShardTask {
             let accepts_inputs = self.accepts_inputs();
             let wake_at = self.wake_at();
             tokio::select! {
-                // Results of the log come first: they confirm messages and make room for the next
-                // entry.
+                // Handle log results first: they confirm messages and let the next entry be sent.
                 biased;
                 signal = self.signals.recv() => match signal.map(|signal| self.handle_signal(signal, &mut output)) {
                     Some(Ok(())) => {}
@@ -244,8 +243,8 @@ impl ShardTask {
         };
     }
 
-    /// Returns the time of the next timer: the log delay of settlements, a deadline in a queue, or more paging.
-    /// An idle shard has none and sleeps.
+    /// Returns when the shard next needs to wake: for delayed settlements, a queue deadline or more
+    /// paging. Returns `None` if it is idle.
     fn wake_at(&self) -> Option<Instant> {
         let due = self.shard.next_deadline().map(|at_ms| {
             let wait = Duration::from_millis(at_ms.saturating_sub(self.clock.unix_millis()));
@@ -388,8 +387,8 @@ impl ShardTask {
                     state: ShardState::Queues(state),
                 };
                 if self.consensus.read(Member::has_others) {
-                    // The snapshot can contain settlements that are not committed. Another leader would not
-                    // have them.
+                    // The snapshot may include uncommitted settlements that another leader wouldn't
+                    // have, so hold it back until they commit.
                     self.snapshots.push_back((reply, contribution));
                     self.shard
                         .handle(ShardInput::Mark, &mut self.bodies, output);
@@ -427,8 +426,8 @@ impl ShardTask {
         }
     }
 
-    /// Proposes waiting commands to the log. No client waits for settlements, so they are delayed
-    /// and share the next entry.
+    /// Proposes pending commands to the message log. No client waits for settlements, so they are
+    /// delayed and batched into the next entry.
     fn propose(&mut self) -> Result<(), SendError> {
         let mut due =
             self.settle_at.is_some_and(|at| at <= Instant::now()) || !self.draining.is_empty();
@@ -481,11 +480,13 @@ impl ShardTask {
         }
         self.log_removed_dead_letters(output);
         self.end_flushes(output);
-        // This comes before the events: a client that has left a queue may declare it again at once.
+        // Report unused queues before sending events, because a client that has left a queue may
+        // redeclare it immediately.
         for queue in output.unused.drain(..) {
             self.metadata.queue_unused(queue);
         }
-        // So does this: the count is complete when the publisher has its confirm.
+        // Count drops before sending events, so that the count is complete by the time the
+        // publisher gets its confirm.
         while let Some((queue, count)) = output.dropped_copies.pop_first() {
             if let Some(queue) = self.topology.load().queue_by_id(queue) {
                 self.quotas.dropped.record_copies(&queue.vhost, count);
@@ -512,9 +513,9 @@ impl ShardTask {
     }
 }
 
-/// Logs why the shard cannot write entries. If the log has stopped, the node is stopping. Other
-/// errors are bugs, and the process ends, because clients would otherwise wait for confirms
-/// forever.
+/// Logs why the shard can't write entries. A stopped message log means that the node is shutting
+/// down. Any other error is a bug and aborts the process, since clients would otherwise wait for
+/// confirms forever.
 pub(crate) fn stop(shard: ShardId, error: &SendError) {
     match error {
         SendError::Stopped => {

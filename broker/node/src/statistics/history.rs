@@ -25,13 +25,13 @@ pub struct NodeSample {
     pub delivered: f64,
     /// Acknowledged messages per second.
     pub acknowledged: f64,
-    /// Messages that wait in queues.
+    /// Messages ready for delivery.
     pub ready: u64,
     /// Messages that consumers have not acknowledged.
     pub unacked: u64,
     /// Open connections.
     pub connections: u64,
-    /// The longest time of a shard from proposal to commit of its last entry.
+    /// The highest commit latency among the shards' most recent entries.
     pub commit_latency: Duration,
 }
 

@@ -54,7 +54,7 @@ pub struct Statistics {
     connections: Arc<Connections>,
     /// The channels to the shards, by shard number. The first one belongs to the metadata.
     signals: Vec<UnboundedSender<ShardSignal>>,
-    /// True if a shard was active since the last sample, by shard number.
+    /// Whether each shard has been active since the last sample, indexed by shard number.
     busy: Vec<AtomicBool>,
     watchers: Watchers,
     rates: ArcSwap<Rates>,
@@ -71,9 +71,9 @@ pub struct Statistics {
 /// A queue with its statistics and its activity.
 #[derive(Debug, Clone)]
 pub struct QueueReport {
-    /// The declaration of the queue.
+    /// The queue's declaration.
     pub record: Arc<QueueRecord>,
-    /// Its messages and consumers.
+    /// The queue's message and consumer statistics.
     pub statistics: QueueStatistics,
     /// Activity in the last interval.
     pub sample: QueueSample,
@@ -91,7 +91,7 @@ pub struct ConnectionReport {
     pub metered: MeterReading,
     /// Traffic in the last interval.
     pub sample: MeterReading,
-    /// `None`: the connection has not reported yet.
+    /// `None` if the connection hasn't reported yet.
     pub session: Option<Arc<SessionStatistics>>,
 }
 
@@ -100,9 +100,9 @@ pub struct ConnectionReport {
 pub struct ChannelReport {
     /// The connection of the channel.
     pub connection: Arc<ConnectionInfo>,
-    /// The last report of that connection.
+    /// The connection's latest report.
     pub session: Arc<SessionStatistics>,
-    /// The channel's part of that report.
+    /// This channel's entry in the connection's report.
     pub channel: ChannelStatistics,
     /// Activity in the last interval.
     pub sample: ChannelCounters,
@@ -115,7 +115,7 @@ pub struct ConsumerReport {
     pub queue: Arc<QueueRecord>,
     /// The connection of the consumer.
     pub connection: Arc<ConnectionInfo>,
-    /// The last report of that connection.
+    /// The connection's latest report.
     pub session: Arc<SessionStatistics>,
     /// The consumer tag and the arguments of `basic.consume`.
     pub subscriber: SubscriberStatistics,
@@ -143,7 +143,7 @@ impl HeldMessages {
 }
 
 impl Statistics {
-    /// Creates the statistics. `signals`: the channels to the shards, the metadata's first.
+    /// Creates the collector. `signals` holds the shards' channels, with the metadata shard first.
     pub(crate) fn new(
         topology: Arc<ArcSwap<Topology>>,
         connections: Arc<Connections>,
@@ -169,8 +169,8 @@ impl Statistics {
 
     /// Marks a shard as active since the last sample.
     pub(crate) fn set_busy(&self, shard: ShardId) {
-        // Shards call this for each batch, and usually the flag is set. A read is cheaper than a
-        // write.
+        // This runs for every batch and the flag is usually set already, so check first: a load is
+        // cheaper than a store.
         if let Some(busy) = self.busy.get(usize::from(shard.0))
             && !busy.load(Ordering::Relaxed)
         {
@@ -183,7 +183,8 @@ impl Statistics {
         self.watchers.notify(usize::from(shard.0));
     }
 
-    /// Notifies `watcher` of activity in a shard until it is dropped. For [`ShardId::METADATA`], that is a new topology.
+    /// Notifies `watcher` of activity in a shard until the watcher is dropped. For
+    /// [`ShardId::METADATA`], activity means a topology change.
     pub fn watch(&self, shard: ShardId, watcher: &Arc<Notify>) {
         self.watchers.watch(usize::from(shard.0), watcher);
     }
@@ -268,8 +269,7 @@ impl Statistics {
         reports.collect()
     }
 
-    /// Returns the selected connections by age. Requests reports from those whose last one is too
-    /// old.
+    /// Returns the selected connections, oldest first, refreshing any stale reports.
     pub async fn connections(
         &self,
         is_wanted: impl Fn(&ConnectionInfo) -> bool,
@@ -389,7 +389,8 @@ impl Statistics {
         samples.map(|sample| (sample.queue, sample)).collect()
     }
 
-    /// Returns ready messages of a queue without a delivery. Empty if the shard has stopped.
+    /// Returns a queue's ready messages without delivering them, or nothing if the shard has
+    /// stopped.
     pub async fn peek(&self, queue: &QueueRecord, range: PeekRange) -> Vec<Delivery> {
         match self.signals.get(usize::from(queue.shard.0)) {
             Some(shard) => ask(shard, |reply| ShardSignal::Peek(queue.id, range, reply))
@@ -492,7 +493,7 @@ async fn ask<T>(
 }
 
 impl QueueReport {
-    /// Returns the number of messages in the log.
+    /// Returns the number of messages stored in the message log.
     pub(crate) fn persistent_messages(&self) -> u64 {
         let QueueStatistics {
             messages,

@@ -1,4 +1,4 @@
-//! Resources of the node and their limits.
+//! Reads the node's disk and file descriptor usage, and their limits.
 
 use std::fs;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub struct NodeProbe {
     /// Publishers are blocked below this number of free bytes.
     disk_reserve: u64,
     started: std::time::Instant,
-    /// Admits one thread at a time, because a volume that does not respond blocks the thread.
+    /// Allows one read at a time, because an unresponsive volume blocks the thread.
     permit: Arc<Semaphore>,
 }
 
@@ -26,7 +26,7 @@ pub struct NodeProbe {
 pub struct NodeReport {
     /// Free space on the volume.
     pub disk_free: u64,
-    /// Publishers are blocked below this value.
+    /// Free space below which publishers are blocked.
     pub disk_limit: u64,
     /// Open files and sockets.
     pub files_open: u64,
@@ -34,11 +34,11 @@ pub struct NodeReport {
     pub files_max: u64,
     /// Time since the process started.
     pub(crate) uptime: Duration,
-    /// Start time in seconds since 1970.
+    /// Start time in Unix seconds.
     pub(crate) started_at: u64,
-    /// Number of log files.
+    /// Number of message log segments.
     pub(crate) log_segments: u64,
-    /// Size of the log files.
+    /// Total size of the message log segments.
     pub(crate) log_bytes: u64,
 }
 

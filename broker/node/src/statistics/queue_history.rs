@@ -1,7 +1,7 @@
-//! Recent samples of each queue, for charts and for the diagnosis.
+//! Recent per-queue samples, for charts and queue diagnosis.
 //!
-//! Idle queues need no memory, because an interval has samples only of the active ones. All intervals together have at
-//! most `QUEUE_HISTORY_SAMPLES`, so the history becomes shorter with more active queues.
+//! Only active queues are sampled, so idle ones use no memory. The total is capped at
+//! `QUEUE_HISTORY_SAMPLES`, so the more queues are active, the shorter the history.
 
 use std::collections::VecDeque;
 
@@ -23,7 +23,7 @@ struct Interval {
     active: Vec<(QueueId, QueuePoint)>,
 }
 
-/// The rates of a queue in an interval, and its messages at the end.
+/// A queue's rates during an interval, and its depth at the end.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct QueuePoint {
     /// Published messages per second.
@@ -34,15 +34,15 @@ pub struct QueuePoint {
     pub acknowledged: f32,
     /// Messages per second that left the queue by acknowledgement, rejection or automatic acknowledgement.
     pub settled: f32,
-    /// Messages that wait in the queue.
+    /// Messages ready for delivery.
     pub ready: u64,
     /// Messages that consumers have not acknowledged.
     pub unacked: u64,
 }
 
 impl QueueHistory {
-    /// Returns a point for each interval since the first known activity of a queue, with its end in milliseconds since the
-    /// Unix epoch.
+    /// Returns a point for each interval since the queue's first recorded activity, paired with the
+    /// interval's end in Unix milliseconds.
     pub fn of(&self, queue: QueueId) -> Vec<(u64, QueuePoint)> {
         self.of_last(queue, HISTORY_SAMPLES)
     }

@@ -31,7 +31,7 @@ pub struct Rates {
     pub(crate) connections: HashMap<ConnectionId, MeterReading>,
     /// The activity of channels, by connection and channel number.
     pub channels: HashMap<(ConnectionId, u16), ChannelCounters>,
-    /// By virtual host and name.
+    /// Exchange activity, by virtual host and name.
     pub(crate) exchanges: HashMap<ExchangeName, ExchangeCounters>,
     /// Traffic of the whole node.
     pub(crate) traffic: Traffic,
@@ -57,14 +57,14 @@ struct PreviousSample {
 }
 
 impl PreviousSample {
-    /// Stores the counts of a connection and returns their growth. `None`: the connection is idle.
+    /// Stores a connection's counters and returns their increase, or `None` if it was idle.
     fn advance(&mut self, id: ConnectionId, now: MeterReading) -> Option<MeterReading> {
         let last = self.meters.insert(id, now);
         if last == Some(now) {
             return None;
         }
-        // As in RabbitMQ, rates begin at a connection's first sample. Its login would exceed the
-        // thresholds that monitoring checks have for idle connections.
+        // As in RabbitMQ, rates start at a connection's first sample. Otherwise the login traffic
+        // would trip monitoring thresholds for idle connections.
         Some(now.since(&last.unwrap_or(now)))
     }
 }
@@ -121,7 +121,7 @@ impl Statistics {
         self.names(reports.iter().map(|it| it.record.id))
     }
 
-    /// Returns the names of queues, except those of delayed exchanges.
+    /// Returns the names of `queues`, skipping the internal queues of delayed exchanges.
     fn names(&self, queues: impl Iterator<Item = QueueId>) -> Arc<QueueNames> {
         let topology = self.topology.load();
         let mut names = QueueNames::new();

@@ -1,4 +1,4 @@
-//! The use of a node's resources, as the management API shows it. Followers send it to their leader.
+//! A node's resource usage as shown in the management API. Followers report theirs to the leader.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,13 +15,13 @@ pub struct NodeResources {
     pub listening: Vec<ListeningPort>,
     /// Resident memory of the process.
     pub memory_used: u64,
-    /// A leader blocks publishers above this value.
+    /// Memory use above which a leader blocks publishers.
     pub memory_watermark: u64,
     /// Free space on the volume.
     pub disk_free: u64,
-    /// A leader blocks publishers below this value.
+    /// Free space below which a leader blocks publishers.
     pub disk_limit: u64,
-    /// Length of the log's segments.
+    /// Total size of the message log segments.
     pub log_bytes: u64,
     /// Open files and sockets.
     pub files_open: u64,
@@ -31,9 +31,9 @@ pub struct NodeResources {
     pub uptime_ms: u64,
     /// CPUs that the process may use.
     pub processors: usize,
-    /// Tasks of the runtime.
+    /// Live Tokio tasks.
     pub tasks: usize,
-    /// Tasks that wait for a thread.
+    /// Tasks waiting in Tokio's global run queue.
     pub waiting_tasks: usize,
 }
 

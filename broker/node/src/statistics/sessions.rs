@@ -36,9 +36,9 @@ struct CachedSession {
 }
 
 impl CachedSession {
-    /// Returns whether the report is new enough. A connection in its login changes soon, so its
-    /// report is never recent, unless the connection did not reply. Each request to such a
-    /// connection would delay all callers.
+    /// Returns whether the cached report is still fresh. A report from the middle of a login never
+    /// is, since it is about to change, unless the connection failed to reply: asking it again
+    /// would delay every caller.
     fn is_recent(&self, now: Instant) -> bool {
         let starts = self.has_replied
             && self

@@ -7,8 +7,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Permits for concurrent work. Each key, such as a user or a source address, gets only a share of
-/// them.
+/// Permits for concurrent work, with a quota for each key, such as a user or source address.
 #[derive(Debug)]
 pub struct KeyedPermits<K> {
     total: Arc<Semaphore>,
@@ -17,7 +16,7 @@ pub struct KeyedPermits<K> {
     by_key: Mutex<HashMap<K, Weak<Semaphore>>>,
 }
 
-/// The permission for one piece of work. Dropping it admits the next one.
+/// Permission to do one piece of work. Dropping it admits the next.
 #[derive(Debug)]
 pub struct KeyedPermit {
     _of_key: Option<OwnedSemaphorePermit>,
@@ -34,10 +33,10 @@ impl<K: Hash + Eq> KeyedPermits<K> {
         }
     }
 
-    /// Waits for a permit. Keys with many callers get theirs in turn with other keys.
+    /// Waits for a permit. A key with many waiters can't starve other keys.
     pub async fn acquire(&self, key: K) -> KeyedPermit {
-        // Only callers within the share of their key wait for a permit of the total. A key with more
-        // callers therefore does not delay other keys.
+        // Take the per-key permit first, so that callers over their key's quota don't queue ahead
+        // of other keys.
         let of_key = acquire(self.semaphore(key)).await;
         KeyedPermit {
             _of_key: Some(of_key),
@@ -45,7 +44,7 @@ impl<K: Hash + Eq> KeyedPermits<K> {
         }
     }
 
-    /// Waits for a permit that counts for no key.
+    /// Waits for a permit without counting against any key's quota.
     pub(crate) async fn acquire_for_node(&self) -> KeyedPermit {
         KeyedPermit {
             _of_key: None,

@@ -1,8 +1,8 @@
 //! Rate limits for events and bytes.
 //!
-//! They use the generic cell rate algorithm. The state of one limit is a point in time until which
-//! the rate is used up. Each event moves that point into the future, and the burst is the maximum
-//! distance from now.
+//! They use the generic cell rate algorithm. A limiter's only state is the time until which its
+//! rate is used up. Each event pushes that time forward, and the burst bounds how far ahead of now
+//! it may get.
 
 use std::hash::Hash;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A number of events a second, with a burst that may happen at once.
+/// A rate limit in events per second, with a burst allowance.
 #[derive(Debug, Clone, Copy)]
 pub struct Rate {
     interval: Duration,
@@ -70,8 +70,7 @@ impl<K: Hash + Eq + Clone> KeyedRateLimiter<K> {
     }
 }
 
-/// Limits the bytes per second that the connections of one user send together, with a burst of one
-/// second.
+/// A byte rate limit for all connections of a user or virtual host, with a one-second burst.
 #[derive(Debug)]
 pub(crate) struct ByteRateLimiter {
     per_second: u64,
@@ -86,7 +85,8 @@ impl ByteRateLimiter {
         }
     }
 
-    /// Counts received bytes and returns the time at which reading may continue, or `None` for now.
+    /// Counts received bytes. Returns when reading may resume, or `None` if there is no need to
+    /// wait.
     ///
     /// One read may exceed the rest of the burst. The excess delays the next read by at most
     /// [`MAX_DEBT`].
@@ -97,7 +97,7 @@ impl ByteRateLimiter {
         exhausted_until(*used_until, now)
     }
 
-    /// Returns the time at which reading may continue, or `None` for now.
+    /// Returns when reading may resume, or `None` if there is no need to wait.
     pub(crate) fn exhausted_until(&self, now: Instant) -> Option<Instant> {
         exhausted_until(*self.used_until.lock(), now)
     }
@@ -110,10 +110,10 @@ impl ByteRateLimiter {
     }
 }
 
-/// The maximum of unused rate that a user can save.
+/// Burst size of a byte rate limit, as the time's worth of unused rate that can be saved up.
 const BYTE_BURST: Duration = Duration::from_secs(1);
 
-/// The maximum time without reads from a user's connections. The node still notices heartbeats and
+/// Longest pause that a byte rate limit imposes, so that the node still notices heartbeats and
 /// closed sockets.
 const MAX_DEBT: Duration = Duration::from_secs(2);
 

@@ -1,4 +1,4 @@
-//! The requests of claimants, and their commands in the log.
+//! Handles requests from resumable clients (claimants) and logs their state changes.
 
 use alloc::vec::Vec;
 
@@ -12,8 +12,8 @@ use crate::queue::input::{Claim, ClaimantAction, ClaimantRequest, ShardInput};
 use crate::queue::{Queue, Subscription};
 
 impl Shard {
-    /// Logs a new claimant, and returns true if there is one. Its request has to wait for the commit, so that the next leader
-    /// knows each claimant with a delivery.
+    /// Logs the request's claimant if it is new, and returns whether it did. The request must then wait for the commit,
+    /// so that the next leader knows every claimant that has received a delivery.
     pub(super) fn register_claimant(&mut self, request: &ClaimantRequest) -> bool {
         let ClaimantRequest {
             queue: id, token, ..
@@ -21,7 +21,7 @@ impl Shard {
         let Some(queue) = self.queues.get_mut(&id) else {
             return false;
         };
-        // A client that polls an empty queue must not cause a commit each time.
+        // Avoid a commit for every poll of an empty queue.
         let gets_nothing = request.action == ClaimantAction::Get
             && queue.store.ready() == 0
             && !self.outbox.has_unapplied();
@@ -77,7 +77,7 @@ impl Shard {
         });
     }
 
-    /// Adds a consumer in the same step as its claim, so that no delivery comes in between.
+    /// Resumes and subscribes in one step, so that no delivery can come in between.
     fn subscribe_claimant(
         &mut self,
         id: QueueId,
@@ -92,7 +92,7 @@ impl Shard {
         self.subscribe_after(begin, id, holder.key, subscription, shard_context);
     }
 
-    /// Answers the claim of a channel without a consumer.
+    /// Handles a resume request from a channel that has no consumer.
     fn hold(
         &mut self,
         id: QueueId,
@@ -109,7 +109,7 @@ impl Shard {
         }
     }
 
-    /// Logs the claimants of a queue that have ended, and the next bound of its window.
+    /// Logs which claimants of a queue have ended, and extends its resume window if necessary.
     pub(super) fn log_claimants(&mut self, id: QueueId) {
         let queue = self.queues.get_mut(&id);
         let Some(claimants) = queue.and_then(|queue| queue.updated_claimants()) else {
@@ -133,7 +133,7 @@ impl Shard {
 }
 
 impl Queue {
-    /// Makes a registered claimant a holder, and answers its claim.
+    /// Connects a registered claimant and answers its resume request, if it sent one.
     fn begin_claimant(
         &mut self,
         holder: NewHolder,

@@ -1,4 +1,4 @@
-//! The requests of consumers and of `basic.get`, and the end of their connections.
+//! Handles consumers, `basic.get`, drains and closed connections.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -12,29 +12,32 @@ use crate::queue::dispatch::QueueContext;
 use crate::queue::event::{Event, GotMessage, ShardOutput, SubscribeError};
 use crate::queue::{Queue, Settlement, Subscription};
 
-/// The queues to which a drain applies. A shard knows no names, so it asks for each queue that a drained connection uses.
+/// Selects the queues that a drain applies to. Shards don't know queue names, so they ask about each queue that a
+/// drained connection uses.
 pub trait DrainScope: Debug + Send + Sync {
     /// Returns whether the drain stops deliveries from `queue`. The answer must not change while the queue exists.
     fn contains(&self, queue: QueueId) -> bool;
 }
 
-/// The way in which a connection has ended, which decides about its unacknowledged messages.
+/// How a connection ended, which determines what happens to its unacknowledged messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ConnectionEnd {
-    /// Their deliveries have failed.
+    /// The messages are requeued and count as failed deliveries.
     Closed,
-    /// Like `Closed`, but the messages of its claimants wait for their claims.
+    /// Like `Closed`, except that claimants keep their messages so that they can resume.
     Failed,
-    /// The client was a part of the node, so no message has caused the end.
+    /// The client ran inside the node. No message is to blame, so the deliveries don't count as failed.
     Internal,
 }
 
 impl Shard {
-    /// Begins or ends a drain for the current and future consumers of `connections`. The address of `scope` identifies the
-    /// drain, and a connection gets no messages of a queue while any drain applies to it, not even with `basic.get`.
+    /// Starts or ends a drain for the current and future consumers of `connections`.
     ///
-    /// Consumers keep their unacknowledged messages. Returns their number in the queues of `scope`. A client that
-    /// reconnects can hold more, see [`Self::absent_claimants`].
+    /// A drain is identified by the address of `scope`. While any drain covers a queue, the connection gets no messages
+    /// from it, not even through `basic.get`.
+    ///
+    /// Consumers keep their unacknowledged messages. Returns how many they hold in the queues of `scope`. Clients that
+    /// are reconnecting may hold more; see [`Self::absent_claimants`].
     pub fn drain(
         &mut self,
         connections: &[ConnectionId],
@@ -67,10 +70,11 @@ impl Shard {
         held
     }
 
-    /// Returns the number of claimants without a connection in the queues of `scope`. Each can be a drained client that still
-    /// runs a job.
+    /// Counts the claimants in `scope` that have no connection. Any of them may be a drained client that is still
+    /// working on a message.
     ///
-    /// The input that ends a connection can wait for the log, so `is_open` decides whether a connection still exists.
+    /// The input that closes a connection may still be waiting for a commit, so `is_open` decides which connections
+    /// exist.
     pub fn absent_claimants(
         &self,
         scope: &dyn DrainScope,
@@ -88,7 +92,7 @@ impl Shard {
         absent as u64
     }
 
-    /// Adds or removes a drain of a connection. Returns false if that changes nothing.
+    /// Adds or removes one drain on a connection. Returns whether anything changed.
     fn set_drain(
         &mut self,
         connection: ConnectionId,
@@ -123,7 +127,7 @@ impl Shard {
         self.subscribe_after(|_, _| (), id, key, subscription, shard_context);
     }
 
-    /// Adds a consumer, unless the queue refuses it. `prepare` runs first, without deliveries in between.
+    /// Adds a consumer unless the queue refuses it. Runs `prepare` just before, with no deliveries in between.
     pub(super) fn subscribe_after(
         &mut self,
         prepare: impl FnOnce(&mut Queue, &mut QueueContext<'_>),
@@ -209,7 +213,7 @@ impl Shard {
         shard_context.out.send(holder.connection, Event::Got(got));
     }
 
-    /// Removes a connection from a queue, or from all.
+    /// Detaches a connection from `queue`, or from all queues if that is `None`.
     pub(super) fn detach(
         &mut self,
         connection: ConnectionId,

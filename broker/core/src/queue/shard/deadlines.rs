@@ -1,4 +1,4 @@
-//! The clock of a shard, and the deadlines of its queues.
+//! Advances a shard's clock and runs the timers of its queues.
 
 use alloc::vec::Vec;
 
@@ -15,7 +15,7 @@ impl Shard {
     /// Call this method before inputs and commits.
     pub fn tick(&mut self, now_ms: u64, bodies: &mut dyn BodyReader, out: &mut ShardOutput) {
         let started = self.now_ms == 0;
-        // The caller ticks at least once a minute while there is a deadline.
+        // The caller ticks at least once a minute while a deadline is pending, so a large gap is a clock jump.
         let jumped = self.next_deadline().is_some()
             && now_ms.saturating_sub(self.now_ms) > CLOCK_JUMP_MILLIS;
         self.now_ms = self.now_ms.max(now_ms);
@@ -48,10 +48,10 @@ impl Shard {
         }
     }
 
-    /// Gives clients `millis` more milliseconds to resume a claim, acknowledge a message or use an expiring queue.
+    /// Gives clients an extra `millis` milliseconds to resume, acknowledge a message or use an expiring queue.
     ///
-    /// Call this before [`Self::tick`] for any time in which clients could not reach the node, so that a stall doesn't
-    /// count as their absence. TTLs and delays of messages keep running. This visits every queue.
+    /// Call this before [`Self::tick`] whenever clients could not reach the node, so that the stall isn't held against
+    /// them. Message TTLs and delays keep running. This visits every queue.
     pub fn postpone_client_timeouts(&mut self, millis: u64) {
         // The entries in `deadlines` are now early. That is harmless, because each one is recomputed when it is due.
         for queue in self.queues.values_mut() {
@@ -65,7 +65,7 @@ impl Shard {
         }
     }
 
-    /// Restarts the expiry times of queues and the timeouts of consumers and claims, after the clock was set.
+    /// Restarts queue expiry, consumer timeouts and resume timeouts after the first tick or a clock jump.
     fn start_clock(&mut self, shard_context: &mut ShardContext<'_>) {
         let timed: Vec<QueueId> = self
             .queues
@@ -86,7 +86,7 @@ impl Shard {
         }
     }
 
-    /// Returns the time of the next [`Self::tick`] that has work to do.
+    /// Returns when [`Self::tick`] next has work to do.
     pub fn next_deadline(&self) -> Option<u64> {
         let gets = (!self.waiting_gets.is_empty()).then_some(self.gets_due_ms);
         let queues = self.deadlines.first().map(|(at, _)| *at);

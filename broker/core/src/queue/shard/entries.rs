@@ -1,4 +1,4 @@
-//! The entries that a shard writes to the log, and their commits.
+//! Builds a shard's log entries and applies them once they are committed.
 
 use alloc::vec::Vec;
 
@@ -13,8 +13,7 @@ use crate::queue::input::PublishBatch;
 use crate::queue::outbox::CommittedStep;
 
 impl Shard {
-    /// Returns true if a client waits for a command that is not in an entry yet. Settlements alone
-    /// are not urgent.
+    /// Returns true if a client is waiting on a command that is not in an entry yet. Settlements alone are not urgent.
     pub fn has_urgent(&self) -> bool {
         self.epoch_starts || self.outbox.has_urgent()
     }
@@ -24,21 +23,20 @@ impl Shard {
         self.outbox.is_empty() && !self.epoch_starts
     }
 
-    /// Bytes of commands that wait for [`Self::take_entry`].
+    /// Size in bytes of the commands waiting for [`Self::take_entry`].
     pub fn waiting_bytes(&self) -> usize {
         self.outbox.waiting_bytes()
     }
 
-    /// Bytes of transient publishes that wait for a commit, because they must not overtake earlier inputs. They cannot be
-    /// paged out meanwhile.
+    /// Size in bytes of the transient publishes that are queued behind a commit to preserve ordering. These cannot be
+    /// paged out.
     pub fn deferred_bytes(&self) -> usize {
         self.outbox.deferred_bytes()
     }
 
-    /// Takes the next entry for the log. Returns `None` if no command waits.
+    /// Takes the next entry to append to the log, or `None` if there is nothing to write.
     ///
-    /// `now_ms` is in milliseconds since the Unix epoch. Entries must be committed in the order of
-    /// these calls.
+    /// `now_ms` is in milliseconds since the Unix epoch. Entries must be committed in the order they were taken.
     pub fn take_entry(&mut self, now_ms: u64) -> Option<Entry> {
         if !self.outbox.is_filling() && !self.epoch_starts {
             return None;
@@ -53,8 +51,8 @@ impl Shard {
         }))
     }
 
-    /// Applies the oldest entry in flight after its commit, and the inputs that waited behind it.
-    /// `at` is the location of the entry's payload.
+    /// Applies the oldest in-flight entry now that it is committed, along with the inputs queued behind it. `at` is the
+    /// location of the entry's payload.
     pub fn committed(&mut self, at: Location, bodies: &mut dyn BodyReader, out: &mut ShardOutput) {
         let mut shard_context = ShardContext { bodies, out };
         let (time_ms, due) = self.outbox.committed();
@@ -74,7 +72,7 @@ impl Shard {
         self.message_cache.trim();
     }
 
-    /// Adds the messages of a committed batch to the cache, unless their queues were deleted meanwhile.
+    /// Caches the messages of a committed batch, unless all its queues have since been deleted.
     fn cache(&mut self, batch: &PublishBatch, at: Option<Location>) {
         if self.first_queue(batch).is_none() {
             return;
@@ -100,7 +98,8 @@ impl Shard {
             if *kind == BatchKind::Logged {
                 self.outbox
                     .push_command(false, |commands| command::encode_refuse(*number, commands));
-                // After a restart, the number is rejected exactly if the message is not in the queue.
+                // Keep this in one entry with the settlement, so that after a restart the publish counts as rejected if
+                // and only if its message is not in the queue.
                 self.outbox.join_commands(true);
             }
         }
@@ -125,7 +124,7 @@ impl Shard {
         self.outbox.join_commands(false);
     }
 
-    /// Logs a command whose commit a client waits for.
+    /// Logs an urgent command: one whose commit a client is waiting for.
     pub(super) fn log_command(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         self.outbox.push_command(true, write);
     }

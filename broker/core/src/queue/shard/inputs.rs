@@ -1,4 +1,4 @@
-//! Decides whether an input waits for the log, and applies it.
+//! Applies inputs to a shard, deferring those that must wait for a commit.
 
 use super::clients::ConnectionEnd;
 use super::{Shard, ShardContext};
@@ -29,7 +29,9 @@ impl Shard {
         }
     }
 
-    /// Returns true if `input` concerns a logged queue and must not overtake an earlier input.
+    /// Returns true if `input` must be deferred until earlier commands are committed.
+    ///
+    /// Also logs any command that the input itself depends on: an attach, a new claimant or a settings change.
     fn must_wait(&mut self, input: &ShardInput) -> bool {
         let queue = match input {
             ShardInput::Publish(batch) => {
@@ -82,8 +84,8 @@ impl Shard {
         self.outbox.has_unapplied()
     }
 
-    /// Logs an attach command before the first delivery of an epoch. Returns true if the input must
-    /// wait for its commit.
+    /// Logs an attach command before the queue's first delivery in this epoch, so that the next leader flags its
+    /// messages as redelivered. Returns true if the input must wait for that commit.
     fn attach(&mut self, id: QueueId) -> bool {
         let Some(queue) = self.queues.get_mut(&id) else {
             return false;
@@ -96,8 +98,8 @@ impl Shard {
         true
     }
 
-    /// Logs changed settings of an existing queue. Returns true if the input must wait for the
-    /// commit, so that each publish meets the settings at its position in the log.
+    /// Logs a settings change for an existing queue. Returns true if the input must wait for the commit, which ensures
+    /// that each publish sees the settings in force at its position in the log.
     fn reconfigure(&mut self, id: QueueId, settings: &QueueSettings) -> bool {
         let Some(queue) = self
             .queues
@@ -114,8 +116,8 @@ impl Shard {
         changes
     }
 
-    /// Stops deliveries to a consumer whose removal has to wait. Otherwise it would receive its own
-    /// requeued messages again.
+    /// Stops deliveries to consumers whose removal is deferred. They would otherwise receive their own requeued
+    /// messages again.
     fn stop_deliveries(&mut self, input: &ShardInput) {
         match *input {
             ShardInput::Unsubscribe { queue, consumer } => {

@@ -61,7 +61,7 @@ impl Shard {
         }
     }
 
-    /// Returns the condition that prevents the deletion of a queue.
+    /// Returns why the queue cannot be deleted under `conditions`, if there is a reason.
     pub(super) fn refusal(&self, id: QueueId, conditions: DeleteConditions) -> Option<DeleteError> {
         let queue = self.queues.get(&id)?;
         let in_use = conditions.unused && queue.consumers.consumer_count() > 0;
@@ -71,13 +71,13 @@ impl Shard {
         if conditions.no_messages && queue.messages().total() > 0 {
             return Some(DeleteError::NotEmpty);
         }
-        // This comes before `empty`, which can hold when the dead letters have left.
+        // Check this before `empty`, which may be satisfied once the dead letters have left.
         if conditions.no_dead_letters && queue.is_sending_dead_letters() {
             return Some(DeleteError::SendsDeadLetters);
         }
         let remaining = match queue.settings.kind {
             QueueKind::Quorum | QueueKind::Stream => queue.messages().total(),
-            // A client can still process the messages that it holds, but not its assigned ones.
+            // A client can still process messages it has received, but assigned ones would be lost.
             QueueKind::Classic | QueueKind::Delayed => {
                 queue.messages().waiting() + queue.consumers.assigned()
             }
@@ -88,7 +88,7 @@ impl Shard {
         None
     }
 
-    /// Deletes a queue and returns the number of its ready and assigned messages.
+    /// Deletes a queue and returns how many ready and assigned messages it contained.
     pub(super) fn delete(
         &mut self,
         id: QueueId,
@@ -128,7 +128,7 @@ impl Shard {
             }
         }
         if queue.settings.logged {
-            // Only new messages displace cached ones, so those of this queue would stay in an idle shard.
+            // Only new messages evict cached ones, so an idle shard would keep this queue's messages forever.
             self.message_cache = MessageCache::default();
             self.log_command(|commands| command::encode_delete(id, commands));
         }

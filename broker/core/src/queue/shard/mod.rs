@@ -1,14 +1,16 @@
-//! The queues of one shard and the order of their inputs.
+//! A shard owns a set of queues and applies their inputs in order.
 //!
 //! ```text
 //! input ── transient ─────────────────────────────────▶ applied ──▶ events
 //!    └──── logged ──▶ filling ──take_entry──▶ in flight ──committed──▶ applied ──▶ events
 //! ```
 //!
-//! A publish to a logged queue takes effect after its commit. Later inputs for logged queues, such
-//! as get, subscribe or a transient publish, wait behind it, so that a publisher's inputs keep
-//! their order. Settlements and credit do not wait, because they concern messages that were already
-//! delivered.
+//! The caller advances the clock with [`Shard::tick`] and passes inputs to [`Shard::handle`]. It appends the results of
+//! [`Shard::take_entry`] to the message log and reports each commit with [`Shard::committed`].
+//!
+//! A logged publish takes effect only once it is committed. Later inputs for logged queues, such as a get, a subscribe
+//! or a transient publish, wait behind it so that a client's operations stay in order. Settlements and credit don't
+//! wait, because they refer to messages that have already been delivered.
 
 mod claims;
 mod clients;
@@ -46,30 +48,30 @@ use crate::queue::BatchKind;
 pub use clients::DrainScope;
 pub use restore::StoredMessage;
 
-/// The queues of one shard.
+/// A set of queues, driven as one state machine.
 #[derive(Debug, Default)]
 pub struct Shard {
     pub(super) queues: BTreeMap<QueueId, Box<Queue>>,
     pub(super) epoch: u64,
-    /// Clock of the last [`Self::tick`], in milliseconds since the Unix epoch.
+    /// Time of the last [`Self::tick`], in milliseconds since the Unix epoch.
     pub(super) now_ms: u64,
-    /// Clock of the first [`Self::tick`].
+    /// Time of the first [`Self::tick`].
     pub(super) started_ms: u64,
     /// Next deadline of each queue that has one.
     pub(super) deadlines: BTreeSet<(u64, QueueId)>,
     epoch_starts: bool,
-    /// The messages that queues wait for, see [`Self::loaded`].
+    /// The message that each queue is loading from disk; see [`Self::loaded`].
     loads: BTreeMap<QueueId, Location>,
     pub(super) outbox: Outbox,
     pub(super) message_cache: MessageCache,
     pub(super) budget: DeadLetterBudget,
-    /// Settlements of the current queue. The buffer is empty between calls.
+    /// Scratch buffer for the settlements of the queue being visited. Empty between calls.
     settlements: SettlementLog,
     /// See [`Self::outrun_queues`].
     outrun: BTreeSet<QueueId>,
     /// See [`Self::sending_queues`].
     sending: BTreeSet<QueueId>,
-    /// Queues of the current publish batch. The buffer is empty between calls.
+    /// Scratch buffer for the queues that the current publish batch touches. Empty between calls.
     updated: Vec<QueueId>,
     /// Outcome of the publish batch that is being applied, without receipts.
     outcome: PublishOutcome,
@@ -77,19 +79,19 @@ pub struct Shard {
     outcome_waits: bool,
     /// Queues that were active since the last sample, with their previous counters.
     pub(super) used: BTreeMap<QueueId, ActivityBaseline>,
-    /// The results of the last [`Self::add_head_timestamps`] for queues with messages.
+    /// Cached results of [`Self::add_head_timestamps`], for non-empty queues.
     pub(super) head_timestamps: BTreeMap<QueueId, Box<[HeadTimestamp]>>,
     /// Counters of deleted queues, by queue type.
     pub(super) deleted_counters: [QueueCounters; QueueKind::ALL.len()],
-    /// The last queues that were deleted on the condition `no_messages`, oldest first. They refuse publishes.
+    /// Queues recently deleted under the `no_messages` condition, oldest first. Late publishes to them are rejected.
     deleted_without_messages: VecDeque<QueueId>,
-    /// The drains of each connection that has some, see [`Self::drain`].
+    /// Active drains by connection; see [`Self::drain`].
     drained: BTreeMap<ConnectionId, Vec<Arc<dyn DrainScope>>>,
     /// See [`Self::set_delivery_room`].
     delivery_room: DeliveryRoom,
-    /// Requests of `basic.get` whose large messages wait for memory, oldest first.
+    /// `basic.get` requests waiting for enough memory to deliver a large message, oldest first.
     waiting_gets: Vec<WaitingGet>,
-    /// The time at which they are repeated.
+    /// When to retry `waiting_gets`.
     gets_due_ms: u64,
     /// See [`Self::set_waiting_dead_letters`].
     waiting_dead_letters: Option<usize>,
@@ -99,18 +101,19 @@ pub struct Shard {
     claim_timeout: Option<u64>,
     /// See [`Self::set_memory_alarm`] and [`Self::set_disk_alarm`].
     alarms: ActiveAlarms,
-    /// Publishers that number their publishes, by [`BatchKind`]. Batches of different kinds may
+    /// Duplicate detection for numbered publishes. Kept per [`BatchKind`], because batches of different kinds may
     /// overtake each other.
     pub(super) publishers: [Publishers; BatchKind::ALL.len()],
-    /// The sum of all queues.
+    /// Memory totals over all queues.
     pub(super) memory_use: MemoryUse,
-    /// True during a replay after a lost entry. Later settlements count the messages in it, so they would remove other ones.
+    /// Set once a replay has hit a lost entry. Sequence numbers in later settlements include the lost messages, so
+    /// applying them would remove the wrong ones.
     pub(super) has_lost_entries: bool,
-    /// Empty after the replay.
+    /// Only used during a replay.
     pub(super) replayed_duplicates: ReplayedDuplicates,
 }
 
-/// The fields of a [`ShardInput::Get`](super::ShardInput::Get).
+/// A [`ShardInput::Get`](super::ShardInput::Get) to retry later.
 #[derive(Debug)]
 struct WaitingGet {
     queue: QueueId,
@@ -118,7 +121,7 @@ struct WaitingGet {
     no_ack: bool,
 }
 
-/// Dependencies of a call that are not part of the shard.
+/// The message reader and output buffer that the caller lends to the shard for one call.
 struct ShardContext<'a> {
     bodies: &'a mut dyn BodyReader,
     out: &'a mut ShardOutput,
@@ -151,7 +154,7 @@ impl Shard {
         self.queues.keys().copied()
     }
 
-    /// Returns the queues whose consumers are fast, and still fall behind. Their publishers should wait.
+    /// Returns the queues whose consumers are fast but still falling behind. Apply flow control to their publishers.
     pub fn outrun_queues(&self) -> &BTreeSet<QueueId> {
         &self.outrun
     }
@@ -161,37 +164,38 @@ impl Shard {
         self.sending.iter().copied()
     }
 
-    /// Limits the memory of deliveries to all consumers together, until the next call. With few
-    /// `free` bytes, consumers get less delivery credit. Initially there is no limit.
+    /// Sets how many bytes are `free` for deliveries to all consumers combined, until the next call. Consumers get less
+    /// delivery credit as this shrinks. Unlimited by default.
     pub fn set_delivery_room(&mut self, free: u64) {
         self.delivery_room = DeliveryRoom::new(free);
     }
 
-    /// Returns the bytes of this shard's dead letters that have not reached their next queues.
+    /// Returns the size in bytes of this shard's dead letters that have not reached their target queues.
     pub fn dead_letter_bytes(&self) -> u64 {
         self.budget.bytes()
     }
 
-    /// Limits the expired messages that wait to be dead-lettered, in all queues together. They need more memory than
-    /// ready ones, and expire without a client whom an alarm could block. Initially only each queue has a limit.
+    /// Limits how many expired messages may wait to be dead-lettered across all queues. They use more memory than ready
+    /// messages, and an alarm can't stop them because no client is involved. By default only the per-queue limit
+    /// applies.
     pub fn set_waiting_dead_letters(&mut self, count: usize) {
         self.waiting_dead_letters = Some(count);
     }
 
-    /// Limits the bytes for the busy ordering keys of all queues together. A busy key needs many times the memory of its
-    /// waiting message, and consumers cause this growth, whom no alarm blocks. Initially there is no limit.
+    /// Limits the memory for busy ordering keys across all queues, in bytes. A busy key costs many times as much as a
+    /// waiting message, and the growth is driven by consumers, which alarms don't block. Unlimited by default.
     pub fn set_key_memory(&mut self, bytes: u64) {
         self.key_memory = Some(bytes);
     }
 
-    /// Sets the milliseconds for which queues keep messages for their claims. Default:
+    /// Sets how long queues keep messages for a client that may resume, in milliseconds. Defaults to
     /// [`CLAIM_TIMEOUT_MILLIS`](crate::limits::CLAIM_TIMEOUT_MILLIS).
     pub fn set_claim_timeout(&mut self, millis: u64) {
         self.claim_timeout = Some(millis);
     }
 
-    /// Records whether the memory alarm is on. Queues with an ordering key then keep few messages behind their keys.
-    /// During an alarm, each call also empties the cache of recent messages, because the log has them.
+    /// Tells the shard whether the memory alarm is on. During an alarm, ordered queues limit how many messages they
+    /// park behind busy keys, and every call also clears the message cache, which only duplicates the log.
     pub fn set_memory_alarm(&mut self, is_on: bool) {
         self.alarms.memory = is_on;
         if is_on {
@@ -199,7 +203,7 @@ impl Shard {
         }
     }
 
-    /// Records whether the disk alarm is on. The router may then hold dead letters for any time.
+    /// Tells the shard whether the disk alarm is on. During an alarm, the router may hold dead letters indefinitely.
     pub fn set_disk_alarm(&mut self, is_on: bool) {
         self.alarms.disk = is_on;
     }
@@ -211,7 +215,7 @@ impl Shard {
         }
     }
 
-    /// Runs `work` on a queue, then delivers messages and logs settlements.
+    /// Runs `work` on a queue, then delivers messages and logs settlements. Returns `None` if the queue doesn't exist.
     fn update<R>(
         &mut self,
         id: QueueId,
@@ -221,8 +225,8 @@ impl Shard {
         self.visit::<true, R>(id, shard_context, work)
     }
 
-    /// Like [`Self::update`]. If `ACTIVE` is false, the call is not recorded as activity. An idle
-    /// queue then needs no memory for samples.
+    /// Implements [`Self::update`]. With `ACTIVE` false the visit doesn't count as activity, so an idle queue allocates
+    /// nothing for sampling.
     fn visit<const ACTIVE: bool, R>(
         &mut self,
         id: QueueId,
@@ -235,6 +239,7 @@ impl Shard {
             features.dead.waiting_share = self.waiting_dead_letters.map(|all| all / queue_count);
         }
         if ACTIVE {
+            // Before `work`, because the sample baseline and the holding times need the old message counts.
             queue.prepare_activity(&mut self.used, self.now_ms);
         }
         let mut source = MessageSource::new(&mut self.message_cache, shard_context.bodies);
@@ -250,6 +255,7 @@ impl Shard {
             settlements: &mut self.settlements,
             budget: &mut self.budget,
         };
+        // The queue can't see the rest of the shard, so pass it the shared budgets before it delivers anything.
         queue.consumers.set_room(self.delivery_room);
         let other_key_entries = self.memory_use.key_entries - queue.memory_use.key_entries;
         let other_key_bytes = self.memory_use.key_bytes - queue.memory_use.key_bytes;
@@ -259,7 +265,7 @@ impl Shard {
                 if self.alarms.memory {
                     bytes /= KEY_MEMORY_SHARE_DURING_ALARM;
                 }
-                // The total does not contain a new queue yet.
+                // A new queue isn't included in the total yet.
                 let queues = self.memory_use.ordered_queues.max(1);
                 order.limit_bytes(bytes, other_key_bytes, queues);
             }
@@ -267,8 +273,11 @@ impl Shard {
         let had_clients = queue.has_clients();
         let result = work(queue, &mut context);
         if had_clients && !queue.has_clients() {
+            // The queue's expiry timer starts when its last client leaves.
             queue.record_use(self.now_ms);
         }
+        // Almost any input can make a delivery possible, so always dispatch. That can change the pending dead letters,
+        // so check the flushes afterwards.
         queue.dispatch(&mut context);
         queue.advance_flushes(&mut context);
         if queue.is_sending_dead_letters() {
@@ -276,6 +285,7 @@ impl Shard {
         } else {
             self.sending.remove(&id);
         }
+        // Only now do we know which message the dispatch stopped at. A queue has at most one load in flight.
         let MessageSource { reads, bodies, .. } = &mut context.source;
         if let (Some(at), None) = (reads.awaited, reads.loading) {
             self.loads.insert(id, at);
@@ -285,6 +295,7 @@ impl Shard {
             .read_ahead
             .advance(reads, *bodies, || queue.store.upcoming());
         self.delivery_room = queue.consumers.room();
+        // The messages have stopped changing. Update the shard's totals, and then the deadline, from the final state.
         queue.updated_claimants();
         queue.count_memory(&mut self.memory_use);
         if ACTIVE {
@@ -295,10 +306,10 @@ impl Shard {
                 self.outrun.remove(&id);
             }
         } else {
-            // No sample follows that would free them.
+            // `sample` normally frees these, but it only visits active queues.
             queue.consumers.shrink();
         }
-        // No input tells a flush that its dead letters have stalled.
+        // No input signals that memory is free, a repair is done or a flush has stalled, so poll.
         let retry =
             context.source.awaits_memory || context.source.awaits_repair || queue.is_flushing();
         let could_deliver = queue.consumers.has_available() && queue.store.ready() > 0;
@@ -328,7 +339,7 @@ impl Shard {
         Some(result)
     }
 
-    /// Continues the deliveries of a queue after its [load](BodyReader::load) has ended.
+    /// Continues a queue's deliveries once its [load](BodyReader::load) has finished.
     pub fn loaded(&mut self, queue: QueueId, bodies: &mut dyn BodyReader, out: &mut ShardOutput) {
         let loaded = self.loads.remove(&queue);
         self.update(queue, &mut ShardContext { bodies, out }, |_, context| {
@@ -336,8 +347,8 @@ impl Shard {
         });
     }
 
-    /// Removes the ready messages in a segment of the log that are damaged. Consumers of streams skip such
-    /// messages instead.
+    /// Removes the corrupt messages in a log segment that are ready for delivery. Streams keep theirs, and their
+    /// consumers skip them.
     pub fn remove_damaged(
         &mut self,
         segment: u32,

@@ -19,10 +19,9 @@ use crate::queue::store::Body;
 use crate::queue::{BatchKind, Queue};
 
 impl Shard {
-    /// Enqueues the messages of a batch, delivers them and notifies publishers.
+    /// Enqueues and delivers a batch, then notifies its publishers.
     ///
-    /// `at` is the location of the batch if it is logged, `time_ms` the time at which the leader
-    /// received it.
+    /// `at` is the batch's location if it is logged. `time_ms` is when the leader received it.
     pub(super) fn apply_batch(
         &mut self,
         batch: PublishBatch,
@@ -87,8 +86,9 @@ impl Shard {
             }
             for id in next.publish.queues() {
                 let Some(queue) = self.queues.get_mut(&id) else {
-                    // A queue is deleted before its routes. A confirm would remove a dead letter or a moved message from its source,
-                    // or lose a message in a deletion that has promised to lose none.
+                    // A queue is deleted before its routes, so publishes can still arrive for it. Reject those for
+                    // which a confirm would lose data: a dead letter or moved message would be removed from its source,
+                    // and a `no_messages` deletion has promised not to lose anything.
                     let must_refuse = batch.needs_queue(next.index)
                         || self.deleted_without_messages.contains(&id);
                     if must_refuse && !batch.is_copy(id) {
@@ -102,7 +102,7 @@ impl Shard {
                     queue.store.begin_batch();
                     self.updated.push(id);
                 }
-                // Most batches have one target queue, so look it up once for a series of messages.
+                // Most batches target a single queue, so reuse the lookup for consecutive messages.
                 let only = next.publish.only_queue().is_some();
                 let same = |more: &BatchedPublish<'_>| {
                     only && more.publish.only_queue() == Some(id) && !more.publish.is_numbered()
@@ -159,8 +159,8 @@ impl Shard {
         self.outcome.refused.dedup();
     }
 
-    /// Forgets the publishers of a deleted virtual host after the commit of a command, so that a replay
-    /// forgets them at the same position.
+    /// Forgets the publishers of a deleted virtual host. This goes through the log, so that a replay forgets them at
+    /// the same point.
     pub(super) fn forget_publishers(&mut self, vhost: &str) {
         let publisher = PublishNumber::publisher(vhost, 0);
         let mut kinds = self.publishers.iter();
@@ -178,8 +178,8 @@ impl Shard {
         });
     }
 
-    /// Records the number of a publish. Returns true if the shard has applied the number before.
-    /// The publisher then gets the answer of the original.
+    /// Records a publish number. Returns true if the publish must be skipped because it was already applied, in which
+    /// case the publisher gets the original answer.
     fn is_repeated(&mut self, next: &BatchedPublish<'_>, logged: bool, time_ms: u64) -> bool {
         if next.publish.queues().len() == 0 {
             if let Some(PublishNumber { publisher, .. }) = next.publish.number() {
@@ -197,14 +197,14 @@ impl Shard {
             .map(|number| publishers.record(number, time_ms));
         if state == Some(PublishState::Refused) {
             self.outcome.refused.push(next.index);
-            // The log may not contain the rejection of the original yet.
+            // The original's rejection may not be committed yet.
             self.outcome_waits |= logged && !self.outbox.is_empty();
         }
         state != Some(PublishState::New)
     }
 
-    /// Returns the first queue of a batch that exists. Either all queues of a batch are logged or
-    /// none.
+    /// Returns the first of the batch's target queues that still exists. The targets are either all logged or all
+    /// transient.
     pub(super) fn first_queue(&self, batch: &PublishBatch) -> Option<&Queue> {
         Publishes::of(batch)
             .flat_map(|next| next.publish.queues())
@@ -265,11 +265,10 @@ impl Receipt {
     }
 }
 
-/// Iterates over the publishes of a batch. A session of this process encoded the batch, so decoding
-/// does not fail.
+/// Iterates over the publishes in a batch. The batch was encoded by this process, so decoding cannot fail.
 struct Publishes<'a> {
     commands: &'a [u8],
-    /// The messages of the remaining links.
+    /// Shared messages for the links not yet visited.
     linked: &'a [SharedMessage],
     from: usize,
     index: u32,
@@ -291,13 +290,13 @@ impl<'a> Publishes<'a> {
 struct BatchedPublish<'a> {
     from: usize,
     publish: Publish<'a>,
-    /// The message of a link.
+    /// The shared message, if the publish is a link.
     shared: Option<&'a SharedMessage>,
     index: u32,
 }
 
 impl BatchedPublish<'_> {
-    /// Returns the body as a queue stores it. `at`: the location of the batch's `commands` if they are logged.
+    /// Returns the body in the form that a queue stores. `at` is the location of `commands` if the batch is logged.
     #[inline]
     fn body(&self, commands: &Bytes, at: Option<Location>) -> Body {
         if let Some(shared) = self.shared {

@@ -1,4 +1,4 @@
-//! The messages of a shard that was replayed from a backup.
+//! Supports restoring from a backup: lists the replayed messages and adjusts their expiry times.
 
 use alloc::vec::Vec;
 
@@ -14,7 +14,7 @@ use crate::queue::{Queue, QueueKind};
 pub struct StoredMessage {
     /// Location of its publish command.
     pub location: Location,
-    /// The time at which it expires, or at which a delayed exchange routes it, in milliseconds since the Unix epoch.
+    /// When the message expires, or is due in a delayed exchange, in milliseconds since the Unix epoch.
     pub deadline_ms: Option<u64>,
 }
 
@@ -23,7 +23,7 @@ impl Shard {
     /// are ready.
     pub fn stored_messages(&self, queue: QueueId) -> impl Iterator<Item = StoredMessage> {
         self.queues.get(&queue).into_iter().flat_map(|queue| {
-            // A queue has messages in its stream or in its store.
+            // Only one of the stream and the store is ever non-empty.
             let streamed = queue
                 .stream
                 .iter()
@@ -45,10 +45,11 @@ impl Shard {
         })
     }
 
-    /// Gives messages the time to live that they had `millis` ago, and logs this. Call it after [`Self::become_leader`] and
-    /// before the first input.
+    /// Postpones the expiry of all messages by `millis` and logs the change. Call this after [`Self::become_leader`]
+    /// and before the first input.
     ///
-    /// Delays, and the times in streams without a maximum age, are not affected, because applications use them as times of day.
+    /// Delays, and timestamps in streams without a maximum age, are left alone because applications treat them as
+    /// wall-clock times.
     pub fn postpone_expiry(&mut self, millis: u64) {
         let mut changed = Vec::new();
         for (id, queue) in &mut self.queues {

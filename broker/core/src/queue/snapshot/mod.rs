@@ -90,8 +90,7 @@ const TIME: u8 = 1 << 5;
 const COUNT: u8 = 1 << 6;
 const OVERHEAD: u8 = 1 << 7;
 
-/// A snapshot cannot be decoded. Its checksum was correct, so another version wrote the snapshot,
-/// or the broker has a bug.
+/// A snapshot could not be decoded. Its checksum was valid, so either another version wrote it or the broker has a bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
     /// Another version wrote the snapshot.
@@ -117,8 +116,7 @@ pub struct LiveRecord {
     pub references: Vec<Reference>,
 }
 
-/// Logged state of a shard between two entries. It shares memory with the shard, which copies
-/// shared parts before it changes them.
+/// The logged state of a shard between two entries. It shares memory with the shard, copy-on-write.
 #[derive(Debug, Clone)]
 pub struct Snapshot {
     pub(super) epoch: u64,
@@ -523,7 +521,7 @@ impl<'a> Reader<'a> {
                 before.1.wrapping_add(end as u64),
             );
             let (sequence, end) = before;
-            // The format can repeat a sequence number, and the last end then applies.
+            // The format allows a sequence number to repeat. The last entry wins.
             delays.remove(sequence..sequence.saturating_add(1));
             delays.insert(sequence, end);
         }

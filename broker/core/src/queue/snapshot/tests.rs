@@ -1,4 +1,4 @@
-//! Round trips and damaged snapshots.
+//! Tests snapshot round trips and the handling of corrupt snapshots.
 
 use alloc::vec;
 

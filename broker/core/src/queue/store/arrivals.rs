@@ -1,8 +1,8 @@
-//! Arrival times of the messages in a store, by the broker's clock.
+//! Approximates when the messages in a store arrived, by the broker's clock.
 //!
-//! A time for each message would double the memory of a backlog. The store keeps a few marks instead, and a message has the
-//! time of the last mark at or before its position. That time is never too late. It is too early by less than
-//! [`ARRIVAL_MARK_MILLIS`], or by a fifteenth of the longest time that the marks have spanned.
+//! A timestamp per message would double the memory of a backlog. Instead, the store keeps a few marks, and each message
+//! takes the time of the last mark at or before its position. The estimate is never late. It is early by less than
+//! [`ARRIVAL_MARK_MILLIS`], or by a fifteenth of the longest period the marks have spanned.
 
 use alloc::vec::Vec;
 
@@ -29,7 +29,8 @@ impl Arrivals {
             .is_none_or(|last| now_ms.saturating_sub(last.at_ms) >= ARRIVAL_MARK_MILLIS)
     }
 
-    /// Records the arrival of the message at `position`. The store has no message before `first`.
+    /// Records the arrival of the message at `position`. `first` is the store's oldest position; marks no longer needed
+    /// for it are dropped.
     pub(super) fn mark(&mut self, position: u64, first: u64, now_ms: u64) {
         let unused = self.count_up_to(first).saturating_sub(1);
         self.0.drain(..unused);

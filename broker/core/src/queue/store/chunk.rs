@@ -1,4 +1,4 @@
-//! Consecutive slots of a store.
+//! A chunk holds the slots for a run of consecutive positions in a store.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -15,7 +15,7 @@ use crate::queue::settlement_log::SettlementLog;
 /// Slots per chunk, which use 4 to 12 KiB.
 pub(super) const CHUNK_SLOTS: usize = 512;
 
-/// Slots from which a new chunk needs less memory than a copy.
+/// From this many slots on, starting a new chunk is cheaper than copying one that a snapshot shares.
 const COPIED_SLOTS: usize = 16;
 
 /// State of a message.
@@ -23,7 +23,7 @@ const COPIED_SLOTS: usize = 16;
 pub(in crate::queue) enum State {
     /// Ready for delivery.
     Ready,
-    /// Ready, but behind an earlier message with the same ordering key, or ahead of the line because of it.
+    /// Counts as ready, but is managed by the ordering key: either parked behind an earlier message, or due.
     BehindKey,
     /// [Assigned](crate::queue::assignment) to a consumer, and not sent yet.
     Assigned,
@@ -58,8 +58,8 @@ pub(super) const PAGED: u8 = 1 << 3;
 /// Slot of a message.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Slot {
-    /// Location of the publish command. For a transient message, `len` is its size, and either `segment` its
-    /// index in memory or `offset` its offset in its page.
+    /// Location of the publish command. Transient messages reuse the fields: `len` is the size, and either `segment` is
+    /// the index in memory or `offset` is the offset in the page.
     pub(super) location: Location,
     /// Size of the body in bytes, which length limits count. At most the length of `location`.
     pub(super) body_len: u32,
@@ -97,7 +97,7 @@ impl Slot {
 pub(super) struct Scan {
     /// Smallest position that may be ready.
     pub(super) cursor: u64,
-    /// Position behind the last one to deliver.
+    /// Exclusive upper bound on the positions to deliver.
     pub(super) end: u64,
     /// State of the messages to deliver.
     pub(super) state: State,
@@ -143,7 +143,7 @@ pub(super) struct Chunk {
     pub(super) position: u64,
     /// Base of the slots' sequence numbers.
     pub(super) sequence: u64,
-    /// Number of ready slots, and of all that are not removed.
+    /// Number of ready slots (`ready`), and of slots that are not removed (`live`).
     pub(super) ready: u16,
     pub(super) live: u16,
     /// True if a message has ever been in a state other than ready. This decides whether snapshots [share](super::shared) the chunk.
@@ -187,10 +187,10 @@ impl Chunk {
         self.sequence = sequence;
     }
 
-    /// Returns true if the chunk has a free slot and can store the sequence number as a difference
-    /// of 16 bits.
+    /// Returns true if the chunk has a free slot and `sequence` fits in a 16-bit delta.
     ///
-    /// A chunk that a snapshot shares has no room. One message to thousands of queues would otherwise double their memory.
+    /// A chunk shared with a snapshot counts as full unless it is tiny. Otherwise one message sent to thousands of
+    /// queues would make them all copy a chunk, doubling their memory.
     pub(super) fn has_room_for(&self, sequence: u64) -> bool {
         let len = self.slots.len();
         len < CHUNK_SLOTS
@@ -261,7 +261,7 @@ impl Chunk {
         self.extras_mut()[index].count = count;
     }
 
-    /// Returns whether a message expires, and therefore has a later expiry now.
+    /// Postpones expiry times by `millis`. Returns whether any message had one.
     pub(super) fn postpone_expiry(&mut self, millis: u64) -> bool {
         let Some(extras) = &mut self.extras else {
             return false;
@@ -436,7 +436,7 @@ impl Chunk {
             .is_some_and(|slot| slot.state == State::Ready)
     }
 
-    /// Returns a message without a change of its state.
+    /// Returns a message without changing its state.
     pub(super) fn peek(&self, index: usize, redelivered_below: u64) -> Option<FoundMessage> {
         let slot = self.slots.get(index)?;
         let extra = self.extra(index);
@@ -450,7 +450,7 @@ impl Chunk {
         })
     }
 
-    /// Returns whether the slot has a message that is not removed.
+    /// Returns whether the slot holds a message that has not been removed.
     pub(super) fn contains(&self, index: usize) -> bool {
         self.slots
             .get(index)
@@ -660,14 +660,14 @@ impl Chunk {
             let slot = &mut self.slots.to_mut()[index];
             slot.location.segment = location.segment;
             slot.location.offset = location.offset;
-            // Compaction moves the messages in order.
+            // Compaction moves messages in order, so the chunk can be repacked after its last slot.
             if index + 1 == self.slots.len() {
                 self.slots.pack();
             }
         }
     }
 
-    /// Transient messages from `position` on that are in the buffer of their batch.
+    /// Returns the transient messages from `position` on that still point into their batch's buffer.
     pub(super) fn memory_from(&mut self, position: u64) -> impl Iterator<Item = &mut Message> {
         let Range { start, .. } = self.indices(position, u64::MAX);
         let mut slots = (start..self.slots.len()).filter_map(|index| self.slots.get(index));
@@ -675,7 +675,7 @@ impl Chunk {
         self.transient.unshared_from(first)
     }
 
-    /// Pages out the first messages in memory, until they have `bytes` together. Returns false if the pager accepts none.
+    /// Pages out in-memory messages from the front until `bytes` is reached. Returns false if the pager refuses them.
     pub(super) fn page_out(&mut self, bytes: u64, pager: &mut dyn Pager) -> bool {
         let mut indices = Vec::new();
         let mut messages = Vec::new();

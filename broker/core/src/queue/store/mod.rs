@@ -1,4 +1,4 @@
-//! Messages of one queue and priority in the order of their positions, with 8 to 24 bytes for each.
+//! Stores the messages of one queue and priority in position order, using 8 to 24 bytes each.
 //!
 //! ```text
 //!           removed    unacked    mixed     ready     ready
@@ -6,8 +6,8 @@
 //!                                     ^ cursor: no earlier message is ready
 //! ```
 //!
-//! A message keeps its slot while a client holds it. To requeue it, the store only moves the cursor
-//! back. Empty chunks are freed anywhere in the list.
+//! A message keeps its slot while a client holds it, so requeuing only has to move the cursor back. Empty chunks are
+//! freed wherever they are in the list.
 //!
 //! Snapshots [share chunks](shared) with the store.
 
@@ -37,8 +37,8 @@ pub(super) use chunk::State;
 use chunk::{CHUNK_SLOTS, Chunk, Scan};
 pub(super) use shared::SharedStore;
 
-/// Transient messages share the buffer of their publish batch. If a few messages of a buffer larger
-/// than this remain, [`Store::unpin`] copies them, so that the buffer can be freed.
+/// Transient messages share their publish batch's buffer. If only a few remain from a buffer larger than this,
+/// [`Store::unpin`] copies them out so that it can be freed.
 const PINNED_BYTES: usize = 4 << 10;
 
 /// Bits of a position below the priority.
@@ -109,7 +109,7 @@ impl Body {
     }
 }
 
-/// A message that leaves the store.
+/// A message read from the store.
 #[derive(Debug)]
 pub(super) struct FoundMessage {
     pub(super) position: u64,
@@ -167,7 +167,7 @@ pub(super) enum StopReason {
 
 /// Receives messages of a store.
 pub(super) trait Recipient {
-    /// Returns the acknowledgement mode for the next message of `bytes`, or `None` to stop. `logged`: its
+    /// Offers the next message, of size `bytes`. Returns its acknowledgement mode, or `None` to stop. `logged` is its
     /// location and sequence number, unless it is transient.
     fn next(&mut self, bytes: u32, logged: Option<(Location, u64)>) -> Option<AckMode>;
 
@@ -205,7 +205,7 @@ pub(super) struct Store {
     pageable_bytes: u64,
     /// First position of the current publish batch, or [`u64::MAX`].
     batch_start: u64,
-    /// `None` until a message stays in the store, because a node may have many idle queues.
+    /// Allocated once a message is left waiting, because a node may have many idle queues.
     arrivals: Option<Box<Arrivals>>,
 }
 
@@ -231,7 +231,7 @@ impl Store {
         (self.next_position >> PRIORITY_SHIFT) as u8
     }
 
-    /// Returns all positions that the store can have.
+    /// Returns the range of positions for this store's priority.
     pub(super) fn range(&self) -> PositionRange {
         PositionRange {
             first: u64::from(self.priority()) << PRIORITY_SHIFT,
@@ -342,7 +342,7 @@ impl Store {
         }
     }
 
-    /// Returns the arrival time of the [oldest](Self::oldest) message. Messages from the log have arrived at `restored_ms`.
+    /// Returns when the [oldest](Self::oldest) message arrived, or `restored_ms` if it was restored from the log.
     pub(super) fn oldest_arrival_ms(&self, ignored_holder: u32, restored_ms: u64) -> Option<u64> {
         let mut chunks = self.chunks.iter();
         let position = chunks.find_map(|chunk| chunk.oldest_position(ignored_holder))?;
@@ -392,7 +392,7 @@ impl Store {
                 }
             };
             self.chunks.pop_back_if(|last| last.live == 0);
-            // Consumers need this chunk later, because they have to take other messages first.
+            // Consumers haven't reached this chunk yet, so pack it to save memory.
             if let Some(last) = self.chunks.back_mut()
                 && last.position > self.cursor
             {
@@ -405,7 +405,7 @@ impl Store {
         &mut self.chunks[last]
     }
 
-    /// Hides the ready messages with sequence numbers `below` this one from deliveries, from expiry and from the length limit.
+    /// Hides ready messages with sequence numbers less than `below` from delivery, expiry and length-limit drops.
     pub(super) fn hold_back(&mut self, below: u64) {
         let Some(chunk) = self.chunks.get(self.chunk_of_sequence(below)) else {
             return;
@@ -574,7 +574,8 @@ impl Store {
             .map(|slot| slot.location)
     }
 
-    /// Returns the position and body of the first message that is ready, assigned, or held with another token than `ignored_holder`.
+    /// Returns the position and body of the first message that is ready, assigned, or held by anyone but
+    /// `ignored_holder`.
     pub(super) fn oldest(&self, ignored_holder: u32) -> Option<(u64, Body)> {
         let mut chunks = self.chunks.iter();
         chunks.find_map(|chunk| chunk.oldest(ignored_holder))
@@ -594,7 +595,7 @@ impl Store {
             .filter_map(move |(chunk, index)| chunk.peek(index, redelivered_below))
     }
 
-    /// Returns the message at `position`, which must not be removed, without a change of its state.
+    /// Returns the message at `position` without changing its state. The message must not have been removed.
     pub(super) fn peek_at(&self, position: u64, redelivered_below: u64) -> Option<FoundMessage> {
         let chunk = self.chunks.get(self.chunk_at(position))?;
         let index = position.checked_sub(chunk.position)?;
@@ -733,7 +734,7 @@ impl Store {
         }
     }
 
-    /// Packs full chunks again, after a client has returned `count` messages one by one.
+    /// Repacks full chunks after a client has requeued `count` messages individually.
     pub(super) fn pack_returned(&mut self, count: u64) {
         if count < CHUNK_SLOTS as u64 {
             return;
@@ -775,8 +776,8 @@ impl Store {
         }
     }
 
-    /// Copies the remaining messages of the current publish batch if they are a small part of its
-    /// `pinned` bytes.
+    /// Copies the current batch's remaining messages out of its buffer of `pinned` bytes, if they occupy less than half
+    /// of it.
     pub(super) fn unpin(&mut self, pinned: usize) {
         let position = self.batch_start.max(self.cursor);
         if pinned <= PINNED_BYTES || position >= self.next_position {
@@ -805,7 +806,7 @@ impl Store {
         left.for_each(|message| *message = message.moved_to(&mut copy));
     }
 
-    /// Moves the expiry of all messages. Returns whether one of them expires.
+    /// Postpones expiry times by `millis`. Returns whether any message had one.
     pub(super) fn postpone_expiry(&mut self, millis: u64) -> bool {
         let mut has_changed = false;
         for chunk in &mut self.chunks {
@@ -814,7 +815,7 @@ impl Store {
         has_changed
     }
 
-    /// Ready messages with their times and positions.
+    /// Returns `(expiry or due time, position)` for each ready message.
     pub(super) fn times(&self) -> impl Iterator<Item = (u64, u64)> {
         self.chunks.iter().flat_map(|chunk| {
             chunk

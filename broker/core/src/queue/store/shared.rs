@@ -1,9 +1,9 @@
-//! The messages of a store at the time of a snapshot.
+//! A copy-on-write view of a store's messages, for snapshots.
 //!
-//! A snapshot shares most chunks, and the store copies such a chunk before it changes it. The
-//! [reserve](crate::queue::memory_use) of a message covers this copy or the growth at its delivery, but not both. One
-//! `basic.nack` could therefore double the memory of a delivered backlog. The shard encodes such chunks at once, and its
-//! queues wait meanwhile.
+//! A snapshot shares most chunks, and the store copies a shared chunk before changing it. A message's [memory
+//! reserve](crate::queue::memory_use) covers either that copy or its growth on delivery, but not both, so one
+//! `basic.nack` could double the memory of a delivered backlog. Chunks with delivered messages are therefore encoded
+//! immediately instead of shared, which blocks the shard meanwhile.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;

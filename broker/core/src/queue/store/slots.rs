@@ -24,7 +24,7 @@ struct PackedSlots {
     overheads: Overheads,
 }
 
-/// The bytes of each message besides its body: properties, names, and the framing of the log.
+/// Per-message bytes other than the body: properties, names and log framing.
 #[derive(Debug)]
 enum Overheads {
     /// All messages have this overhead, which is usual for the messages of one application.
@@ -33,7 +33,7 @@ enum Overheads {
     Different(Box<[u16]>),
 }
 
-/// The fields of a [`Slot`] that differ.
+/// The fields of a [`Slot`] that vary within a packed chunk.
 #[derive(Debug)]
 struct PackedSlot {
     offset: u32,
@@ -58,7 +58,7 @@ impl Slots {
         }
     }
 
-    /// Number of slots without another allocation.
+    /// Number of slots that fit without reallocating.
     pub(super) fn capacity(&self) -> usize {
         self.open.capacity().max(self.len())
     }
@@ -73,7 +73,7 @@ impl Slots {
         self.packed.is_some()
     }
 
-    /// Returns true if a change would have to copy the slots, because a snapshot has them.
+    /// Returns true if a snapshot shares the slots, so that a change would have to copy them.
     #[inline]
     pub(super) fn is_shared(&self) -> bool {
         Arc::strong_count(&self.open) > 1
@@ -102,7 +102,7 @@ impl Slots {
         }
     }
 
-    /// Returns the slots for a change, and unpacks them before.
+    /// Returns the slots for modification, unpacking them if necessary.
     pub(super) fn to_mut(&mut self) -> &mut Vec<Slot> {
         if let Some(packed) = self.packed.take() {
             let slots = (0..packed.slots.len()).map(|index| packed.unpack(index));

@@ -422,7 +422,7 @@ fn million_waiting_messages_take_9_megabytes() {
     let mut store = store_with(1_000_000);
     let bytes = store.base().memory_bytes();
     assert!(bytes <= 9_000_000, "{bytes}");
-    // The messages are the same as before, and chunks that are not full take more messages.
+    // The messages are unchanged, and partly filled chunks still accept new ones.
     assert!(live(&store).into_iter().eq(0..1_000_000));
     assert_eq!(hold(&mut store, 600_000, 7).len(), 600_000);
     settle(&mut store, 0, 600_000, Settlement::Ack);

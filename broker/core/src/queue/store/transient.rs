@@ -93,7 +93,7 @@ impl TransientMessages {
         Some(paged_body(page, slot))
     }
 
-    /// Replaces the first message in memory, that of the slot at `index`, by its place on disk.
+    /// Replaces the message in slot `index`, which must be the first one still in memory, with its location on disk.
     pub(super) fn replace(&mut self, index: usize, slot: &mut Slot, paged: PagedMessage) {
         self.remove(index, slot);
         if self.in_memory.messages == 0 {
@@ -118,7 +118,7 @@ impl TransientMessages {
         slot.location.offset = paged.offset;
     }
 
-    /// Returns the messages in memory from that of `slot` on, unless several queues share them.
+    /// Returns the in-memory messages from `slot` onwards, except those shared between queues.
     pub(super) fn unshared_from(
         &mut self,
         slot: Option<Slot>,
@@ -130,13 +130,14 @@ impl TransientMessages {
             .filter(|message| !message.is_shared())
     }
 
-    /// Forgets the places of all messages, after they were removed.
+    /// Resets the lists. All messages must have been removed already.
     pub(super) fn clear(&mut self) {
         self.memory.clear();
         self.runs.clear();
     }
 
-    /// Returns the disk space that the paged messages keep beyond their own size. The users of a page share its size.
+    /// Returns the disk space that the paged messages pin beyond their own size. A page's size is split evenly among
+    /// its users.
     pub(super) fn unused_page_bytes(&self) -> u64 {
         let pages = self.runs.iter().filter_map(|run| run.page.as_ref());
         let share: u64 = pages

@@ -29,7 +29,7 @@ pub(super) struct Chunk {
     pub(super) records: Arc<Vec<u8>>,
 }
 
-/// The place of a record in a chunk. The default is the first record.
+/// The position of a record within a chunk. Defaults to the first record.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct RecordCursor {
     /// Byte offset of the record.
@@ -145,7 +145,7 @@ impl Chunk {
         self.rewrite(|_, record| record.time_ms = record.time_ms.saturating_add(millis))
     }
 
-    /// Encodes all records again, after `change` has got each one with its offset.
+    /// Re-encodes all records, calling `change` on each with its offset. Returns the base for the next record.
     fn rewrite(&mut self, change: impl Fn(u64, &mut Record)) -> DeltaBase {
         let mut records = Vec::with_capacity(self.records.len());
         let mut base = DeltaBase::default();

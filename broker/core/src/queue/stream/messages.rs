@@ -10,7 +10,7 @@ use crate::location::Location;
 use crate::queue::StreamOffset;
 use crate::queue::settlement_log::SettlementLog;
 
-/// Longest time for which an idle stream keeps a message beyond its maximum age, in milliseconds.
+/// How long an idle stream may keep a message past its maximum age, in milliseconds.
 const EXPIRY_INTERVAL_MILLIS: u64 = 1_000;
 
 /// Retention limits of a stream.
@@ -31,7 +31,7 @@ pub(in crate::queue) struct Messages {
     dropped_chunks: u64,
     /// Offset of the oldest message.
     first_offset: u64,
-    /// The record of the oldest message. The first chunk keeps those of dropped messages before it.
+    /// Cursor at the oldest message. The first chunk may still contain records of dropped messages before it.
     front: RecordCursor,
     next_offset: u64,
     /// Size of all messages in the log, in bytes.
@@ -40,8 +40,7 @@ pub(in crate::queue) struct Messages {
     index_bytes: u64,
     /// Fields of the newest message, which the next record is encoded relative to.
     end: DeltaBase,
-    /// Number of times that the records of a chunk were written again. Each change invalidates the
-    /// cursors of readers.
+    /// Incremented whenever records are re-encoded, which invalidates readers' cursors.
     rewrites: u32,
 }
 
@@ -183,7 +182,7 @@ impl Messages {
         }
     }
 
-    /// Returns true if all messages of the first chunk are beyond a limit.
+    /// Returns true if retention drops the whole first chunk.
     fn is_first_chunk_beyond(&self, retention: Retention, now_ms: u64) -> bool {
         let Some(first) = self.chunks.front() else {
             return false;
@@ -192,7 +191,7 @@ impl Messages {
             || self.chunks.len() > 1 && retention.is_too_large(self.bytes - first.bytes)
     }
 
-    /// Returns true if the oldest message is beyond a limit.
+    /// Returns true if retention drops the oldest message.
     fn is_oldest_beyond(&self, retention: Retention, now_ms: u64) -> bool {
         if self.len() > 1 && retention.is_too_large(self.bytes) {
             return true;
@@ -206,7 +205,7 @@ impl Messages {
         front.next(self.chunks.front()?)
     }
 
-    /// Drops all messages, adds them to `settlements`, and returns their number. Offsets continue.
+    /// Drops all messages, adds them to `settlements` and returns how many there were. Offsets are not reset.
     pub(in crate::queue) fn purge(&mut self, settlements: &mut SettlementLog) -> u64 {
         let range = SequenceRange {
             first: self.first_offset,
@@ -223,7 +222,7 @@ impl Messages {
     pub(in crate::queue) fn expires(&self, retention: Retention) -> Option<u64> {
         let max_age = retention.max_age?;
         let exact = self.oldest()?.time_ms.saturating_add(max_age);
-        // With the exact time, a stream that was busy would write to the log each millisecond.
+        // Round up, or a stream that was once busy would log a settlement every millisecond.
         let interval = (max_age / 8).clamp(1, EXPIRY_INTERVAL_MILLIS);
         Some(exact.checked_next_multiple_of(interval).unwrap_or(exact))
     }

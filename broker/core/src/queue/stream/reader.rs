@@ -15,11 +15,10 @@ use crate::queue::read_ahead::ReadAhead;
 use crate::queue::{PositionRange, StreamSubscription};
 use crate::spare_capacity::SpareCapacity;
 
-/// Lower bits of a position, which contain the number of the delivery. The higher bits contain the
-/// number of the consumer.
+/// The low bits of a position are the delivery number, and the high bits are the consumer number.
 ///
-/// The delivery numbers of a new consumer begin above those of all previous ones. Late settlements of a previous consumer with
-/// the same number then do not affect the new one.
+/// A new consumer's delivery numbers start above all earlier ones, so late settlements from a previous consumer with
+/// the same number don't affect it.
 const DELIVERY_BITS: u32 = 48;
 const DELIVERIES: u64 = 1 << DELIVERY_BITS;
 const _: () = assert!(STREAM_CONSUMERS as u64 <= 1 << (u64::BITS - DELIVERY_BITS));
@@ -65,7 +64,7 @@ pub(in crate::queue) struct Readers {
     readers: BTreeMap<u32, Box<Reader>>,
     /// Number of deliveries to all readers so far.
     deliveries: u64,
-    /// Offset of the next message at the last [`Self::wake`].
+    /// The stream's next offset as of the last [`Self::wake`].
     woken_at: u64,
     /// Readers that have read all messages.
     at_end: Vec<u32>,
@@ -94,7 +93,7 @@ impl Readers {
         reader.read_ahead = ReadAhead::default();
     }
 
-    /// Removes the readers of former consumers, if they are more than the `count` present ones, for which `exists` returns true.
+    /// Removes the readers of former consumers once they outnumber the `count` current ones, which `exists` identifies.
     pub(in crate::queue) fn remove_former(&mut self, count: usize, exists: impl Fn(u32) -> bool) {
         if self.readers.len() <= 2 * count {
             return;
@@ -113,7 +112,7 @@ impl Readers {
             .is_some_and(|reader| reader.read_ahead.is_cold())
     }
 
-    /// Requests the next messages of a consumer from the disk, if its last read calls for that.
+    /// Prefetches a consumer's next messages from disk if necessary.
     pub(in crate::queue) fn read_ahead(
         &mut self,
         number: u32,
@@ -137,8 +136,8 @@ impl Readers {
             .advance(&mut source.reads, source.bodies, upcoming);
     }
 
-    /// Returns the next message for a consumer if `accepts` returns true for its size in bytes. If
-    /// there is none, [`Self::wake`] or [`Self::resume`] reports the consumer when it can continue.
+    /// Returns a consumer's next message, provided that `accepts` returns true for its location. If there is no next
+    /// message, [`Self::wake`] or [`Self::resume`] reports the consumer once it can continue.
     pub(in crate::queue) fn read(
         &mut self,
         number: u32,
@@ -182,7 +181,7 @@ impl Readers {
         }
     }
 
-    /// Returns the offset at which a consumer continues. Retention can have dropped this message.
+    /// Returns the consumer's next offset. Retention may already have dropped that message.
     pub(in crate::queue) fn next_offset(&self, number: u32) -> u64 {
         self.readers
             .get(&number)
@@ -204,8 +203,8 @@ impl Readers {
         }
     }
 
-    /// Returns the consumer of the deliveries in `range` and their number. Deliveries to a previous
-    /// consumer with the same number do not count.
+    /// Returns the consumer that the deliveries in `range` went to, and how many there are. Deliveries to a previous
+    /// consumer with the same number don't count.
     pub(in crate::queue) fn settled(&self, range: PositionRange) -> Option<(u32, u32)> {
         let number = (range.first >> DELIVERY_BITS) as u32;
         let reader = self.readers.get(&number)?;

@@ -31,7 +31,7 @@ impl SharedStream {
         kept.map(|(sequence, record)| LoggedMessage {
             sequence,
             location: record.location,
-            // The limit of a stream counts whole messages.
+            // A stream's size limit counts whole messages, not just bodies.
             body_len: record.location.len,
             shared: record.shared,
             extra: Extra::default(),

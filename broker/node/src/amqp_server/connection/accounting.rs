@@ -22,8 +22,8 @@ use crate::overload::input_memory;
 use crate::overload::publish_volume::PublishVolume;
 use crate::overload::vhost_quotas::VhostQuota;
 
-/// The contribution of a connection to the node's gauges and limits. Dropping it removes the
-/// contribution.
+/// A connection's contribution to the node's gauges, quotas and memory budget, which is released on
+/// drop.
 pub(super) struct ConnectionAccounting {
     server: Arc<AmqpServer>,
     /// `None` after the client has opened a virtual host.
@@ -33,14 +33,14 @@ pub(super) struct ConnectionAccounting {
     channels: usize,
     consumers: usize,
     publishers: usize,
-    /// Memory that the client can fill in TLS.
+    /// Memory that the client can tie up in TLS buffers.
     tls_bytes: u64,
     /// `None` before the login. Until then the handshake limits apply instead, so that strangers can't
     /// use up the budget.
     pub(super) memory: Option<ConnectionMemory>,
-    /// The publishes of the user. `None` before the client has opened a virtual host.
+    /// The user's publish volume. `None` until the client opens a virtual host.
     publish_volume: Option<Arc<PublishVolume>>,
-    /// The limits of bytes in the virtual host. `None`: it has none.
+    /// The virtual host's quota, if it has one.
     pub(super) quota: Option<Arc<VhostQuota>>,
     space: ConnectionSpace,
     facts: Arc<ConnectionInfo>,
@@ -78,13 +78,13 @@ impl ConnectionAccounting {
         self.space.record(self.quota.as_deref(), counts, session);
     }
 
-    /// Returns whether the user publishes so little that a memory alarm does not block the client.
+    /// Returns whether the user is a low-volume publisher.
     pub(super) fn is_light_user(&self) -> bool {
         let volume = self.publish_volume.as_ref();
         volume.is_some_and(|volume| volume.is_light(Instant::now()))
     }
 
-    /// Ready when another connection has taken this one's slot before its login.
+    /// Ready once this connection has been evicted from its pre-login slot.
     pub(super) fn poll_shed(&self, context: &Context<'_>) -> Poll<()> {
         self.handshake
             .as_ref()
@@ -95,8 +95,8 @@ impl ConnectionAccounting {
         self.memory.as_ref().map_or(0, |it| it.incomplete.bytes())
     }
 
-    /// Records the connection's incomplete input. Returns whether it has to wait until others have
-    /// released their memory.
+    /// Charges the connection's incomplete input. Returns whether it must pause until other
+    /// connections release memory.
     pub(super) fn record_input(&mut self, bytes: u64) -> bool {
         let Some(memory) = &mut self.memory else {
             return false;
@@ -106,7 +106,8 @@ impl ConnectionAccounting {
         has_grown && self.evict_if_input_is_exceeded()
     }
 
-    /// Returns whether the connection has to wait with its part of a frame.
+    /// Returns whether the connection holds a partial frame and must pause because incomplete input
+    /// is over budget.
     pub(super) fn waits_for_input_memory(&self) -> bool {
         (1..READ_BYTES as u64).contains(&self.incomplete_bytes())
             && self.evict_if_input_is_exceeded()
@@ -119,8 +120,8 @@ impl ConnectionAccounting {
             .evict_if_exceeded(&server.alarms.budget, &server.connections)
     }
 
-    /// Returns whether the client has to wait until the shards have accepted the publishes of others.
-    /// Low-volume publishers don't wait.
+    /// Returns whether the client must wait because in-transit publishes are over budget.
+    /// Low-volume publishers are exempt.
     pub(super) fn waits_for_publishes(&self) -> bool {
         self.server
             .alarms
@@ -142,7 +143,7 @@ impl ConnectionAccounting {
         input_memory::read_bytes(&self.server.alarms.budget).min(output_memory.read_bytes(input))
     }
 
-    /// Records the size of the deliveries that wait for the prefetch limits of their channels.
+    /// Charges the deliveries held back by channel prefetch limits.
     pub(super) fn record_deferred(&mut self, bytes: usize) {
         if let Some(memory) = &mut self.memory {
             memory.deferred.set(bytes as u64);
@@ -185,7 +186,7 @@ impl ConnectionAccounting {
         }
     }
 
-    /// Frees the slot among the connections before their login.
+    /// Releases the connection's pre-login slot.
     pub(super) fn end_handshake(&mut self) {
         self.handshake = None;
     }
@@ -199,7 +200,8 @@ impl ConnectionCounter for ConnectionAccounting {
         check: &mut dyn FnMut(OpenConnections) -> Result<(), Exception>,
     ) -> Result<(), Exception> {
         let user: &str = identity.name();
-        // The movers of a migration would take the last connections from the applications.
+        // Exempt migrations from the virtual host's connection limit, so that they don't crowd out
+        // applications.
         let limited_vhost = if identity.is_migration() {
             None
         } else {
@@ -222,7 +224,7 @@ impl ConnectionCounter for ConnectionAccounting {
             tls_bytes: self.tls_bytes,
         });
         self.memory = Some(memory);
-        // From here on, the connection is notified of changes.
+        // Fetch the quota only now that the connection is notified of changes to it.
         self.quota = self.server.quotas.get(vhost);
         Ok(())
     }

@@ -1,9 +1,9 @@
-//! Detects the death of a client from which the node does not read.
+//! Detects dead clients while the node isn't reading from them.
 //!
-//! | the client | sign |
+//! | the client | detected by |
 //! | --- | --- |
 //! | has closed its socket | the end of the stream, which the kernel reports before the data is read |
-//! | has closed it with unsent data, behind which the end waits | its host answers a heartbeat with a reset |
+//! | has closed it, but the FIN is stuck behind unsent data | its host answers a heartbeat with a reset |
 //! | has lost its host or network | nobody acknowledges heartbeats or TCP keepalive probes |
 
 use tokio::time::Instant;
@@ -15,7 +15,7 @@ use crate::limits::{CLOSED_CHECK_INTERVAL, PROBE_INTERVAL, PROBED_UNREAD_BYTES};
 use crate::network::client_stream::ClientStream;
 
 impl<S: ClientStream> Connection<S> {
-    /// Sets the time of the next check. Deliveries and other events do not postpone it.
+    /// Schedules the next liveness check. Deliveries and other events don't postpone it.
     pub(super) fn schedule_check(&mut self, is_reading: bool) {
         if is_reading {
             self.end_probes();
@@ -27,7 +27,8 @@ impl<S: ClientStream> Connection<S> {
         }
     }
 
-    /// Returns whether the connection has ended. Otherwise probes a blocked client for a later call.
+    /// Returns whether the client has disconnected. If it is still blocked, sends a probe whose
+    /// result a later call will see.
     pub(super) fn has_client_died(&mut self) -> bool {
         if self.socket.stream().is_closed_by_client() {
             return true;
@@ -42,14 +43,15 @@ impl<S: ClientStream> Connection<S> {
             self.set_keepalive(true);
         }
         self.probed_at = Some(Instant::now());
-        // Clients skip heartbeats that they have not asked for, but some log them. So they get none without a need.
+        // Clients ignore heartbeats they didn't negotiate, but some log them, so send one only if a
+        // FIN could be stuck.
         if self.unsent() == 0 && self.socket.stream().unread_bytes() >= PROBED_UNREAD_BYTES {
             self.output.frames.extend_from_slice(&HEARTBEAT);
         }
         false
     }
 
-    /// Ends the probes of a client from which the node reads again.
+    /// Stops probing once the node resumes reading from the client.
     fn end_probes(&mut self) {
         if self.probed_at.take().is_some() {
             self.set_keepalive(false);
@@ -57,7 +59,8 @@ impl<S: ClientStream> Connection<S> {
     }
 
     fn set_keepalive(&self, is_on: bool) {
-        // A worker does not read its prefetched messages during a long job.
+        // No send timeout for consumers: a worker may not read its prefetched messages during a
+        // long job.
         let limits_sending = self.session.consumer_count() == 0;
         if let Err(error) = self.socket.stream().set_keepalive(is_on, limits_sending) {
             debug!(%error, "cannot set TCP keepalive on the socket");

@@ -1,4 +1,4 @@
-//! Logins of a connection, and the end of their tokens.
+//! Authenticates a connection, and closes it when its token is revoked.
 
 use std::future::ready;
 use std::sync::Arc;

@@ -5,16 +5,17 @@ use std::sync::Arc;
 use warren_budget::{Account, Budget, Charge, Class, Owner, SMALL_OWNER_BYTES};
 use warren_core::session::Session;
 
-/// Memory of an idle connection.
+/// Estimated memory of an idle connection.
 const CONNECTION_BYTES: u64 = 10 << 10;
 
-/// Memory of an idle channel.
+/// Estimated memory of an idle channel.
 pub(super) const CHANNEL_BYTES: u64 = 600;
 
 /// Memory of a consumer in its session and its queue.
 pub(super) const CONSUMER_BYTES: u64 = 800;
 
-/// Client properties and consumer arguments are kept in the session, the queue and the statistics.
+/// Number of copies kept of client properties and consumer arguments: in the session, the queue and
+/// the statistics.
 const TABLE_COPIES: u64 = 3;
 
 /// The charges of a connection that has logged in.

@@ -1,5 +1,5 @@
-//! The task of one AMQP connection. It moves bytes between socket and session, and inputs and
-//! events between session and shards.
+//! The task that drives one AMQP connection. It moves bytes between the socket and the session, and
+//! inputs and events between the session and the shards.
 
 mod accounting;
 mod liveness;
@@ -75,7 +75,7 @@ where
         server.drains.joined(id, &facts.client());
     }
     let connection = Connection::new(facts, stream, handshake, mailbox);
-    // A panic that this client's input causes must not affect other connections.
+    // Contain any panic triggered by this client's input, so that other connections are unaffected.
     if AssertUnwindSafe(connection.run())
         .catch_unwind()
         .await
@@ -120,7 +120,7 @@ struct Connection<S> {
     /// The user name that the client claims, until it is authenticated.
     user: Option<Box<str>>,
     stopping: watch::Receiver<bool>,
-    /// Permits the node to send data to the client.
+    /// The leader lease, which must be valid for the node to send data to the client.
     lease: Lease,
     /// True if the output contains only `connection.close`, which needs no lease.
     is_farewell: bool,
@@ -128,11 +128,12 @@ struct Connection<S> {
     /// True if the client has published. At the memory hard stop, the node does not read from
     /// publishers.
     publishes: bool,
-    /// True if the client has had a consumer or a direct reply. Its unread output then goes to disk.
+    /// Whether the client has ever consumed or received a direct reply. If so, its unread output
+    /// can be paged to disk.
     consumes: bool,
     output: SessionOutput,
     paged: Option<Box<PagedOutput>>,
-    /// The last [`ConnectionCommand::FreeUnread`], until it has run.
+    /// A pending [`ConnectionCommand::FreeUnread`].
     unread: Option<UnreadOutput>,
     /// The error of the last attempt to write output to disk.
     page_error: Option<PageOutError>,
@@ -142,21 +143,21 @@ struct Connection<S> {
     /// True if the session has stopped reading. `partial` may then contain whole frames.
     held: bool,
     read_turn: ReadTurn,
-    /// The last timed hold, which may have ended.
+    /// The most recent timed pause, which may have expired.
     pause: Option<Pause>,
-    /// The queue for whose consumers the connection waits.
+    /// The queue whose lagging consumers are applying backpressure to this connection.
     outrun: Option<OutrunQueue>,
     outrun_messages: OutrunMessages,
     unacked: UnackedMemory,
-    /// True if the output has got returned messages since the last check of its memory.
+    /// Whether returned messages were added to the output since its memory was last checked.
     has_returns: bool,
-    /// The time of the next check of a client from which the node does not read. `None` while it reads.
+    /// When to next check that the client is alive. `None` while the node is reading from it.
     check_at: Option<Instant>,
-    /// The time of the last probe. `None`: the client has not been probed since the last read.
+    /// When the client was last probed, or `None` if it hasn't been since the last read.
     probed_at: Option<Instant>,
     timer: Timer,
     is_shut_down: bool,
-    /// The time at which the publish arrived whose confirm latency is measured.
+    /// Arrival time of the publish whose confirm latency is being measured.
     watched_at: Instant,
     accounting: ConnectionAccounting,
     /// Spans of sampled messages. `None` if traces are disabled.
@@ -173,13 +174,13 @@ enum WakeReason {
     Deadline,
     Alarm,
     Stopping,
-    /// The lease has lapsed or is renewed, so the task has to wait for other events.
+    /// The lease lapsed or was renewed, which changes what the task waits for.
     LeaseChanged,
     /// Another node may serve clients now.
     LeadershipEnded,
-    /// Other connections use the memory for publishes. The connection has to pause.
+    /// In-transit publishes are over budget, so the connection must pause.
     Busy,
-    /// Another connection has taken the slot before the login.
+    /// The connection was evicted from its pre-login slot.
     Shed,
 }
 
@@ -192,7 +193,7 @@ impl<S: ClientStream> Connection<S> {
     ) -> Self {
         let server = Arc::clone(handshake.server());
         let mut alarms = server.alarms.subscribe();
-        // Marks the value as changed, so that the session learns of alarms that are already on.
+        // Make sure that the session learns of alarms that are already active.
         alarms.mark_changed();
         // The node's own clients, such as shovels, have no certificate and use PLAIN.
         let passwords = match facts.inside {
@@ -261,14 +262,15 @@ impl<S: ClientStream> Connection<S> {
     async fn run(mut self) {
         while !(self.session.is_closed() && self.unsent() == 0) {
             let wake = self.wait().await;
-            // Behind paged output, a heartbeat would keep a large buffer.
+            // Skip the large buffer while output is paged out, since a single heartbeat would pin
+            // it.
             if self.output.frames.capacity() == 0 && self.paged.is_none() {
                 self.output.frames = buffers::write_buffer();
             }
             if !self.wake(wake) {
                 break;
             }
-            // The box keeps the tasks of all other connections small.
+            // Box this rarely used future to keep every connection's task small.
             let is_paging = self.unread.is_some() || self.paged.is_some();
             if is_paging && !Box::pin(self.page_output()).await {
                 break;
@@ -320,13 +322,14 @@ impl<S: ClientStream> Connection<S> {
             .shut_down(ReplyCode::ConnectionForced, text, &mut self.output);
     }
 
-    /// Returns whether another node may have delivered the messages in the output, or deleted them.
+    /// Returns whether there is output that must not be sent because the lease has lapsed. Another
+    /// leader may have delivered or deleted those messages.
     fn has_stale_output(&self) -> bool {
         self.unsent() > 0 && !self.is_farewell && !self.lease.is_valid()
     }
 
-    /// Closes the connection without the output that the client has not received. Returns false if the connection has to end
-    /// without a frame.
+    /// Discards unsent output and starts closing the connection. Returns false if it must be
+    /// dropped without sending `connection.close`.
     fn end_service(&mut self) -> bool {
         if self.paged.is_some() || !self.socket.discard_unsent(&mut self.output.frames) {
             return false;
@@ -348,10 +351,10 @@ impl<S: ClientStream> Connection<S> {
             SocketEvent::Read(len) => {
                 self.facts.meter.received(len);
                 self.read_turn.record_read(len);
-                // A read can come before the deadline that ends the pause.
+                // A read can happen before the pause's timer fires.
                 self.outrun = None;
                 if self.has_alarm() {
-                    // The user may have published much since the last read.
+                    // The user may no longer count as a low-volume publisher.
                     self.apply_alarms();
                 }
                 self.read(len);
@@ -378,7 +381,7 @@ impl<S: ClientStream> Connection<S> {
         true
     }
 
-    /// Handles the end of a deadline. Returns false if the connection has to end.
+    /// Handles an expired deadline. Returns false if the connection must close.
     fn deadline_passed(&mut self) -> bool {
         if self.has_stale_output() {
             return true;
@@ -404,7 +407,7 @@ impl<S: ClientStream> Connection<S> {
                 info!("closing the connection: the client disconnected while it was blocked");
                 return false;
             }
-            // The client's heartbeats are waiting in the socket.
+            // We aren't reading, so the client's heartbeats are stuck in the socket.
             self.session.extend_deadline(now);
         }
         if self.session.is_blocked() {
@@ -441,7 +444,7 @@ impl<S: ClientStream> Connection<S> {
 
     /// Ends an expired pause, and starts another if one of its causes persists.
     fn renew_pause(&mut self) {
-        // Another connection may have used up a rate in the meantime.
+        // Another connection may have exhausted a common rate limit in the meantime.
         let rate_until = self.rates_exhausted_until();
         self.pause = None;
         if let Some(until) = rate_until {
@@ -472,7 +475,7 @@ impl<S: ClientStream> Connection<S> {
 
     async fn wait(&mut self) -> WakeReason {
         if self.has_stale_output() {
-            // The box keeps the tasks of all connections small.
+            // Box this rarely used future to keep every connection's task small.
             return Box::pin(self.wait_for_lease()).await;
         }
         if let Some(event) = self.write_now() {
@@ -506,11 +509,11 @@ impl<S: ClientStream> Connection<S> {
         } = self;
         let bytes = next_output(paged, &mut output.frames);
         let poll_socket = |context: &mut Context<'_>| {
-            // The client may not have read for a long time.
+            // Recheck the lease, which may have lapsed while the client wasn't reading.
             if socket.unsent(bytes) > 0 && !*is_farewell && !lease.is_valid() {
                 return Poll::Ready(WakeReason::LeaseChanged);
             }
-            // The task may have slept while others have used the memory for input.
+            // Other connections may have used up the publish budget while this task slept.
             if max_bytes.is_some() && accounting.waits_for_publishes() {
                 return Poll::Ready(WakeReason::Busy);
             }
@@ -551,7 +554,7 @@ impl<S: ClientStream> Connection<S> {
         }
     }
 
-    /// Writes without waiting. `None`: there is no output, or the socket accepts none now.
+    /// Tries to write without waiting. Returns `None` if there is no output or the socket is full.
     fn write_now(&mut self) -> Option<SocketEvent> {
         if self.unsent() == 0 {
             return None;
@@ -567,8 +570,8 @@ impl<S: ClientStream> Connection<S> {
         event
     }
 
-    /// Counts returned messages as output. Returns false if they are large and others have used up that memory. Unlike a
-    /// delivery, they have no queue in which they could wait.
+    /// Charges returned messages as output. Returns false if they are large and output is over
+    /// budget: unlike deliveries, they have no queue to wait in.
     fn has_memory_for_returns(&mut self) -> bool {
         let bytes = self.unsent_frames();
         if bytes <= UNSENT_BYTES_MIN {
@@ -600,8 +603,8 @@ impl<S: ClientStream> Connection<S> {
         }
     }
 
-    /// Returns the earliest deadline of session, socket and byte rate, or the time of the next check for a
-    /// closed client.
+    /// Returns the earliest of the session's and socket's deadlines, the end of a pause, and the
+    /// next liveness check.
     fn deadline(&self) -> Option<Instant> {
         let session = self.session.next_deadline().map(|at| {
             let origin = Instant::from_std(self.server.started);
@@ -615,13 +618,13 @@ impl<S: ClientStream> Connection<S> {
             .min()
     }
 
-    /// Returns whether the unsent output is short enough for more.
+    /// Returns whether the connection may buffer more output.
     fn has_room(&self) -> bool {
         let output_memory = &self.server.connections.output_memory;
         output_memory.accepts(self.unsent_frames())
     }
 
-    /// Passes `len` new bytes in the read buffer, behind the partial ones, to the session.
+    /// Passes the leftover input and the `len` bytes just read to the session.
     fn read(&mut self, len: usize) {
         // The confirm latency is measured for one publish at a time.
         if !self.session.is_watching_confirm() {
@@ -647,8 +650,8 @@ impl<S: ClientStream> Connection<S> {
         self.record_held();
     }
 
-    /// Counts the input of a session that has stopped reading. One request can leave a whole read behind it, in thousands of
-    /// connections.
+    /// Charges the input that a paused session hasn't processed. One request can leave a whole read
+    /// waiting, on each of thousands of connections.
     fn record_held(&mut self) {
         let bytes = if self.held { self.partial.len() } else { 0 };
         if let Some(memory) = &mut self.accounting.memory {
@@ -688,7 +691,7 @@ impl<S: ClientStream> Connection<S> {
         }
     }
 
-    /// Frees the write buffer if it is empty, and otherwise counts it as output if it is large.
+    /// Frees the write buffer if it is empty, or charges it as output if it is large.
     fn release_or_record_output(&mut self) {
         self.release_empty_output();
         if self.output.frames.capacity() > UNSENT_BYTES_MIN {
@@ -696,7 +699,7 @@ impl<S: ClientStream> Connection<S> {
         }
     }
 
-    /// Handles all waiting messages, so that one write sends the output of many.
+    /// Handles all pending messages, so that their output is batched into one write.
     fn handle_messages(&mut self, first: ConnectionMessage) {
         let mut next = Some(first);
         while let Some(message) = next {
@@ -714,7 +717,8 @@ impl<S: ClientStream> Connection<S> {
                         .as_ref()
                         .is_some_and(|it| it.bytes() > UNSENT_BYTES_MIN as u64)
                     {
-                        // Shards wait with other large messages until this one is sent.
+                        // Charge it now, so that shards hold back other large messages until this
+                        // one is sent.
                         self.record_unsent();
                         self.accounting
                             .record_deferred(self.session.deferred_bytes());
@@ -750,7 +754,8 @@ impl<S: ClientStream> Connection<S> {
             ConnectionCommand::CloseForMemory(reason) => {
                 self.session
                     .shut_down(ReplyCode::ResourceError, &reason, &mut self.output);
-                // Others wait for the memory of an incomplete frame, which the client may never finish.
+                // Other connections are waiting for this memory, and the client may never finish
+                // its frame.
                 self.socket.finish_within(CLOSE_TIMEOUT);
             }
             ConnectionCommand::ApplyQuota => {
@@ -770,8 +775,9 @@ impl<S: ClientStream> Connection<S> {
         true
     }
 
-    /// Returns the bytes of partly received and unacknowledged messages, and of open transactions. A blocked publisher may
-    /// have received more, which it reads after the alarm.
+    /// Returns the bytes to charge as incomplete input: partly received messages, unacknowledged
+    /// deliveries and open transactions. Input that a paused session hasn't processed is charged
+    /// separately.
     fn input_bytes(&self) -> u64 {
         let partial = if self.held {
             0
@@ -793,7 +799,7 @@ impl<S: ClientStream> Connection<S> {
             drop(self.server.metadata.request(request));
         }
         self.count();
-        // A client that does not read may delay the end of the socket.
+        // Release memory first, because a client that isn't reading can delay closing the socket.
         drop((self.output, self.paged, self.mailbox));
         if let Some(memory) = &mut self.accounting.memory {
             memory.unsent.set(0);
@@ -803,7 +809,7 @@ impl<S: ClientStream> Connection<S> {
     }
 }
 
-/// Passes bytes to a session with its view of the node. Returns the number of consumed bytes.
+/// Feeds bytes to a session and returns how many it consumed.
 fn receive(
     server: &AmqpServer,
     accounting: &mut ConnectionAccounting,

@@ -1,4 +1,5 @@
-//! Carries out the output of a session: inputs for shards, replies, logins, requests and counters.
+//! Acts on a session's output: shard inputs, direct replies, logins, metadata requests and
+//! counters.
 
 use std::pin::pin;
 
@@ -26,16 +27,19 @@ impl<S: ClientStream> Connection<S> {
             let was_full = self.output.is_full();
             self.output.routing_cost = 0;
             if self.output.has_shard_inputs() {
-                // Thousands of connections may wait for a busy shard, each with a large buffer.
+                // Release or charge the write buffer first: thousands of connections may be waiting
+                // for a busy shard, each with a large buffer.
                 self.release_or_record_output();
             }
             self.send_shard_inputs().await;
             if !was_full || self.active_pause().is_some() {
                 break;
             }
-            // The session stopped in the middle of its input. Other connections have their turn first.
+            // The session stopped partway through its input. Let other connections run before
+            // continuing.
             tokio::task::yield_now().await;
-            // Small messages to many queues can need a hundred times as much memory as their input.
+            // Recheck the alarms: small messages fanned out to many queues can take a hundred times
+            // their size in memory.
             if self.alarms.has_changed().unwrap_or(false) {
                 self.apply_alarms();
             }
@@ -60,7 +64,7 @@ impl<S: ClientStream> Connection<S> {
 
     /// Sends direct replies to their connections.
     pub(super) fn send_replies(&mut self) {
-        // Registers an address before the request that names it is published.
+        // Register reply addresses before publishing the requests that name them.
         for (address, waits) in self.output.reply_addresses.drain(..) {
             self.server.connections.set_reply_address(address, waits);
         }
@@ -98,9 +102,10 @@ impl<S: ClientStream> Connection<S> {
             outrun_messages,
             ..
         } = self;
-        // While a connection does not read, its own consumers cannot acknowledge messages.
+        // Don't pause a connection that consumes, since that would also hold up its
+        // acknowledgements.
         let may_wait = session.consumer_count() == 0;
-        // The session may have stopped in the middle of its input, which waits too.
+        // Also charge any input that the session hasn't got to, since it is held up as well.
         let bytes = match output.publish_bytes() {
             0 => 0,
             bytes => bytes + partial.len(),
@@ -159,7 +164,8 @@ impl<S: ClientStream> Connection<S> {
         for queue in self.output.purges.drain(..) {
             audit_log::purged(self.session.user(), self.session.vhost(), &queue);
         }
-        // A client that leaves before its login keeps its slot, because it can fill buffers until its socket is closed.
+        // A connection that closes before login keeps its pre-login slot, because it can still fill
+        // buffers until the socket is closed.
         if self.session.is_open() {
             self.accounting.end_handshake();
         }
@@ -177,8 +183,8 @@ impl<S: ClientStream> Connection<S> {
                 CLOSE_TIMEOUT
             };
             self.socket.finish_within(time_limit);
-            // Frees the connection's place in the limits before the client reads `close-ok`,
-            // because the client may reconnect at once.
+            // Stop counting the connection against the limits before the client sees `close-ok`,
+            // because it may reconnect immediately.
             self.accounting.opened = None;
         } else if let Some(opened) = &mut self.accounting.opened {
             opened.keep_channels(self.session.channel_count());
@@ -195,8 +201,8 @@ impl<S: ClientStream> Connection<S> {
     }
 }
 
-/// Logs why the session closed a channel or the connection. `claimed`: the user name before
-/// authentication.
+/// Logs why the session closed a channel or the connection. `claimed` is the unauthenticated user
+/// name.
 fn log_notice(notice: &Notice, session: &Session, claimed: Option<&str>) {
     let user = if session.user().is_empty() {
         claimed.unwrap_or_default()
@@ -204,7 +210,7 @@ fn log_notice(notice: &Notice, session: &Session, claimed: Option<&str>) {
         session.user()
     };
     match notice.cause {
-        // The audit log already has failed logins.
+        // Failed logins are already in the audit log.
         Some((method, ReplyCode::AccessRefused)) if !session.user().is_empty() => {
             let object = Object {
                 vhost: session.vhost(),

@@ -1,4 +1,4 @@
-//! A publisher stops reading for a short time while fast consumers of its queue are behind.
+//! Backpressure that briefly pauses a publisher while its queue's fast consumers catch up.
 
 use tokio::time::Instant;
 use warren_core::session::{ConnectionState, SessionStatistics};
@@ -8,11 +8,11 @@ use super::{Connection, HoldReason};
 use crate::limits::{OUTRUN_MESSAGES, OUTRUN_PAUSE, OUTRUN_TIME};
 use crate::network::client_stream::ClientStream;
 
-/// A queue whose consumers are behind this publisher.
+/// A queue whose consumers are lagging behind this publisher.
 pub(super) struct OutrunQueue {
     shard: ShardId,
     queue: QueueId,
-    /// The connection reads again at this time, even if the consumers are still behind.
+    /// When reading resumes, even if the consumers haven't caught up.
     until: Instant,
 }
 
@@ -26,12 +26,12 @@ impl OutrunQueue {
     }
 }
 
-/// Messages that a publisher has sent to queues whose consumers are behind, since it last waited for them.
+/// Messages sent to queues with lagging consumers since the publisher was last paused.
 #[derive(Debug, Default)]
 pub(super) struct OutrunMessages(u32);
 
 impl OutrunMessages {
-    /// Adds messages. Returns true if the publisher has to wait now.
+    /// Counts `messages`, and returns whether the publisher must now pause.
     pub(super) fn add(&mut self, messages: u32) -> bool {
         self.0 = self.0.saturating_add(messages);
         let waits = self.0 >= OUTRUN_MESSAGES;

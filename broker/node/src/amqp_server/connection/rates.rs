@@ -1,4 +1,4 @@
-//! Byte rates that a connection shares with the others of its user and of its virtual host.
+//! Applies the per-user and per-virtual-host byte rate limits to a connection.
 
 use tokio::time::Instant;
 
@@ -8,8 +8,8 @@ use crate::network::client_stream::ClientStream;
 use crate::throttling::rate_limiter::ByteRateLimiter;
 
 impl<S: ClientStream> Connection<S> {
-    /// Counts the bytes of a read that the session has handled. Returns the time at which the connection may read again, or
-    /// `None` for now.
+    /// Counts a read against the rate limits. Returns when the connection may read again, or `None`
+    /// if it needn't wait.
     pub(super) fn consume_rates(&self, bytes: usize) -> Option<Instant> {
         let has_publishes = self.output.counts.received > 0 || self.session.publish_bytes() > 0;
         // Acknowledgements and heartbeats do not count as published bytes.
@@ -23,7 +23,7 @@ impl<S: ClientStream> Connection<S> {
             .max()
     }
 
-    /// Returns the time until which other connections have used up a rate.
+    /// Returns when reading may resume if a rate limit is exhausted, possibly by other connections.
     pub(super) fn rates_exhausted_until(&self) -> Option<Instant> {
         let of_vhost = if self.pause.is_some() {
             self.vhost_rate()
@@ -36,7 +36,8 @@ impl<S: ClientStream> Connection<S> {
             .max()
     }
 
-    /// Limits a read to about the remaining rates, so that many connections cannot exceed them together.
+    /// Caps a read at roughly what the rate limits still allow, so that many connections can't
+    /// overshoot them together.
     pub(super) fn limit_to_rates(&self, bytes: usize) -> usize {
         let rates = self.user_rate().into_iter().chain(self.vhost_rate());
         let left = rates.map(|rate| rate.available(Instant::now()).max(ALARM_READ_BYTES));

@@ -26,11 +26,11 @@ pub enum HoldReason {
     VhostFull,
     /// The user or the virtual host has used up its bytes per second.
     RateLimit,
-    /// Incomplete input has used up its memory, and other connections are being closed to free some.
+    /// Incomplete input is over budget, and other connections are being closed to free memory.
     InputMemory,
     /// The queues haven't accepted or confirmed earlier publishes yet.
     BusyQueues,
-    /// Fast consumers of the client's queue are getting a moment to catch up.
+    /// The client is briefly paused so that fast consumers of its queue can catch up.
     ConsumersBehind,
     /// The client hasn't read what the node has sent it.
     UnreadOutput,
@@ -198,7 +198,8 @@ impl<S: ClientStream> Connection<S> {
         }
     }
 
-    /// Returns whether the unsent output is short enough for the replies to more requests.
+    /// Returns whether there is little enough unsent output to accept requests, whose replies would
+    /// add to it.
     fn accepts_requests(&self) -> bool {
         let output_memory = &self.server.connections.output_memory;
         let unsent = self.unsent_frames();

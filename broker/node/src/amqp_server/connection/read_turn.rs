@@ -1,8 +1,8 @@
-//! A connection whose socket always has input lets other connections write.
+//! Makes a connection with constant input yield, so that other connections get to write.
 //!
-//! A busy thread of Tokio asks the kernel for ready sockets after 61 polls of tasks, and one poll can read 16 MiB. The socket
-//! of a consumer accepts [far less](crate::limits::SOCKET_UNSENT_BYTES) at once, so consumers would fall behind a publisher
-//! of large messages.
+//! A busy Tokio worker polls for I/O readiness only every 61 task polls, and one task poll can read
+//! 16 MiB. A consumer's socket accepts [far less](crate::limits::SOCKET_UNSENT_BYTES) at a time, so
+//! consumers would fall behind a publisher of large messages.
 
 use warren_platform::limits::READ_BYTES;
 
@@ -17,7 +17,8 @@ impl ReadTurn {
         self.bytes += bytes;
     }
 
-    /// Yields after the bytes of one full read. Tokio asks the kernel for ready sockets before it resumes the task.
+    /// Yields once a full read's worth of bytes has been read. Tokio polls for I/O readiness before
+    /// resuming the task.
     pub(super) async fn yield_if_over(&mut self) {
         if self.bytes >= READ_BYTES {
             self.bytes = 0;

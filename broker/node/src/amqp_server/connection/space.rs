@@ -11,7 +11,7 @@ use crate::overload::workers::Worker;
 /// What a connection does, which decides whether it may use the reserve of a full virtual host.
 #[derive(Debug)]
 enum Role {
-    /// It hasn't consumed, nor published while there was space.
+    /// It hasn't consumed, and hasn't published while the virtual host was below its quota.
     Unknown,
     /// It publishes, and may be the second connection of a worker.
     Publisher,
@@ -28,9 +28,9 @@ enum Role {
 #[derive(Debug)]
 pub(super) struct ConnectionSpace {
     role: Role,
-    /// The space of messages that are not complete.
+    /// Quota reserved for messages that are still being received.
     reservations: Vec<Reservation>,
-    /// The space of the last commit, until the shards have answered it.
+    /// Quota reserved for the last transaction commit, until the shards answer it.
     commit: Option<Reservation>,
 }
 
@@ -52,7 +52,8 @@ impl ConnectionSpace {
         }
     }
 
-    /// Answers a request of the session. `client_is_worker`: whether another connection of the client consumes.
+    /// Answers the session's request for storage quota. `client_is_worker` tells whether the same
+    /// client consumes on another connection.
     pub(super) fn reserve(
         &mut self,
         quota: &Arc<VhostQuota>,
@@ -93,7 +94,8 @@ impl ConnectionSpace {
         SpaceAnswer::Granted
     }
 
-    /// Counts publishes that have gone to their shards. Ends the reservations that `session` no longer needs.
+    /// Counts publishes that were sent to the shards, and releases the reservations that `session`
+    /// no longer needs.
     pub(super) fn record(
         &mut self,
         quota: Option<&VhostQuota>,

@@ -1,24 +1,27 @@
-//! The memory in which a session lists its unacknowledged deliveries.
+//! Measures the memory that a session uses to track unacknowledged deliveries.
 //!
-//! A stream delivers a message to any number of consumers, so the size of the queues does not limit these lists. The lists
-//! share the [limit of incomplete input](crate::overload::input_memory), because only the client can shorten them.
+//! A stream delivers each message to any number of consumers, so queue size doesn't bound this
+//! memory. It is charged as [incomplete input](crate::overload::input_memory), because only the
+//! client can release it.
 
 use warren_core::session::{Counts, Session};
 
-/// Deliveries between two measurements while the lists are short.
+/// Deliveries between measurements while a session has few unacknowledged messages.
 const CHECK_DELIVERIES: u64 = 128;
 
-/// Deliveries that need as much memory as the entry that a queue may keep after a `basic.get` or `basic.cancel`.
+/// Number of deliveries that a `basic.get` or `basic.cancel` counts as, because the queue may keep
+/// an entry of that size afterwards.
 const HOLDER_DELIVERIES: u64 = 16;
 
-/// Bytes that belong to the memory of each connection.
+/// Memory for unacknowledged deliveries that counts as connection overhead and isn't charged
+/// separately.
 const FREE_BYTES: u64 = 4 << 10;
 
-/// The last measurement.
+/// The most recently measured memory of a session's unacknowledged deliveries.
 #[derive(Debug, Default)]
 pub(super) struct UnackedMemory {
     bytes: u64,
-    /// Deliveries since then.
+    /// Deliveries since the last measurement.
     deliveries: u64,
 }
 
@@ -27,7 +30,7 @@ impl UnackedMemory {
         self.bytes
     }
 
-    /// Measures again if the lists may be long.
+    /// Measures again if the memory may be significant.
     pub(super) fn update(&mut self, counts: &Counts, session: &Session) {
         self.deliveries += counts.delivered - counts.delivered_no_ack;
         self.deliveries += HOLDER_DELIVERIES * (counts.got + counts.consumers_cancelled);

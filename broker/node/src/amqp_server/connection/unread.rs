@@ -1,13 +1,15 @@
-//! Output that the client does not read.
+//! Pages output to disk while a client isn't reading it.
 //!
-//! Many clients, such as pika, do not read during a job. A disconnect would lose their automatically acknowledged messages,
-//! so their output waits on disk instead. The socket gets it from left to right:
+//! Many clients, such as pika, do not read during a job. Disconnecting them would lose their
+//! automatically acknowledged messages, so their output waits on disk instead. Output flows to the
+//! socket like this:
 //!
 //! ```text
 //! socket ◀── one part, in memory ◀── pages, on disk ◀── new frames of the session
 //! ```
 //!
-//! Queues get their delivery credit back when all output is sent, so the rest of a backlog stays in its queue.
+//! Queues get their delivery credit back when all output is sent, so the rest of a backlog stays in
+//! its queue.
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,10 +23,10 @@ use crate::limits::{BUSY_CONSUMER_TIMEOUT, KEPT_OUTPUT_BYTES, UNREAD_INTERVAL};
 use crate::network::client_stream::ClientStream;
 use crate::paging::{OutputPage, PageOutError};
 
-/// The output that comes before the frames of the session.
+/// Paged-out output, which must be sent before the session's newer frames.
 #[derive(Debug, Default)]
 pub(super) struct PagedOutput {
-    /// The bytes that the socket writes.
+    /// The chunk currently being written to the socket.
     pub(super) part: Vec<u8>,
     pages: VecDeque<OutputPage>,
     /// Number of bytes in `pages` that have not been read.
@@ -32,7 +34,8 @@ pub(super) struct PagedOutput {
 }
 
 impl PagedOutput {
-    /// Reads the next part, if the last one has been sent. Returns false if no output is left.
+    /// Loads the next chunk once the current one has been sent. Returns false if no paged output is
+    /// left.
     async fn refill(&mut self) -> io::Result<bool> {
         while self.part.is_empty() {
             let Some(page) = self.pages.front_mut() else {
@@ -49,7 +52,8 @@ impl PagedOutput {
         Ok(true)
     }
 
-    /// Keeps only the first of the `unsent` bytes at the end of the part. A write of these shows when the client reads again.
+    /// Shrinks the current chunk to the first few of its `unsent` bytes. Writing those reveals when
+    /// the client resumes reading.
     fn shrink_part(&mut self, unsent: usize) {
         let unsent = &self.part[self.part.len() - unsent..];
         let (kept, rest) = unsent.split_at(unsent.len().min(KEPT_OUTPUT_BYTES));
@@ -75,7 +79,7 @@ pub(super) fn next_output<'a>(
 }
 
 impl<S: ClientStream> Connection<S> {
-    /// Moves output to or from the disk, as far as that is due. Returns false if the connection has to end.
+    /// Pages output out or back in as needed. Returns false if the connection must close.
     pub(super) async fn page_output(&mut self) -> bool {
         if let Some(unread) = self.unread.take()
             && !self.free_unread(unread).await
@@ -97,9 +101,11 @@ impl<S: ClientStream> Connection<S> {
         true
     }
 
-    /// Frees the memory of unread output. Returns false if only the end of the connection can do that.
+    /// Frees the memory held by unread output. Returns false if that requires closing the
+    /// connection.
     async fn free_unread(&mut self, unread: UnreadOutput) -> bool {
-        // The command can be old, because this task has waited for a shard or the disk. The client may have read since.
+        // The command may be stale if this task was waiting for a shard or the disk, so check
+        // whether the client has read since.
         let alarms = *self.alarms.borrow();
         let checks = self.facts.meter.unread_checks();
         if checks <= 1 || self.unsent() == 0 || self.has_stale_output() {
@@ -142,7 +148,7 @@ impl<S: ClientStream> Connection<S> {
         );
     }
 
-    /// Leaves only a few bytes of the unsent output in memory.
+    /// Pages out all but a few bytes of the unsent output.
     async fn page_out(&mut self) -> Result<(), PageOutError> {
         if let Some(paged) = &mut self.paged {
             paged.shrink_part(self.socket.unsent(&paged.part));

@@ -1,7 +1,8 @@
-//! Protection from web pages of other sites that reach a port with their own host name (DNS rebinding).
+//! Protection against DNS rebinding.
 //!
-//! Such a page first gives its name the address of a broker. The browser then lets the page send requests to the
-//! broker and read the responses. It still sends the name of the page's site in the header `Host`.
+//! A malicious site can point its host name at a broker's address, after which the browser lets its
+//! pages send requests to the broker and read the responses. Such requests still carry the site's
+//! name in the `Host` header.
 
 use std::fs;
 use std::net::IpAddr;
@@ -17,7 +18,7 @@ use axum::response::{IntoResponse, Response};
 
 use super::server::ClientAddress;
 
-/// Domains without public websites. `svc` is in the names of Kubernetes Services.
+/// Domains that can't host public websites. `svc` appears in Kubernetes Service names.
 const LOCAL_DOMAINS: [&str; 7] = [
     "localhost",
     "local",
@@ -34,7 +35,8 @@ static SEARCH_DOMAINS: LazyLock<Vec<String>> = LazyLock::new(|| {
     search_domains(&settings)
 });
 
-/// Returns whether the header `Host` has an IP address or a name that no website has. Browsers always send the header.
+/// Returns whether the `Host` header is an IP address or a non-public name. A missing header is
+/// accepted, because browsers always send one.
 pub fn is_local(headers: &HeaderMap) -> bool {
     headers.get(HOST).is_none_or(|host| {
         let host = host.to_str().ok().and_then(|host| host.parse().ok());
@@ -42,8 +44,8 @@ pub fn is_local(headers: &HeaderMap) -> bool {
     })
 }
 
-/// Refuses requests of web pages in a browser on this host, or behind `kubectl port-forward`. The metrics port has no
-/// login, and its responses contain the names of queues.
+/// Refuses DNS rebinding requests from a browser on this host or behind `kubectl port-forward`. The
+/// metrics port needs no login, and its responses contain queue names.
 pub(crate) fn refuse_web_pages(router: Router) -> Router {
     router.layer(from_fn(async |request: Request, next: Next| -> Response {
         let client = request.extensions().get::<ConnectInfo<ClientAddress>>();

@@ -1,4 +1,4 @@
-//! Limits the connections of an HTTP port, and selects the one that a new connection replaces.
+//! Limits an HTTP port's connections, and chooses which to evict when it is full.
 
 use std::collections::BTreeMap;
 use std::pin::{Pin, pin};
@@ -28,9 +28,9 @@ pub(super) struct ConnectionSlots {
 #[derive(Debug, Default)]
 struct State {
     taken: usize,
-    /// Connections without a request, by the order in which they began to wait.
+    /// Idle connections, longest idle first.
     waiting: BTreeMap<u64, CancellationToken>,
-    /// Connections with an unfinished response, by the order of their requests.
+    /// Connections with a response in progress, oldest request first.
     answered: BTreeMap<u64, (Instant, CancellationToken)>,
     last: u64,
 }
@@ -69,7 +69,8 @@ impl ConnectionSlots {
         }
     }
 
-    /// Takes a slot for a new connection. `None`: all slots are taken by recent requests.
+    /// Takes a slot for a new connection. Returns `None` if all slots are busy with recent
+    /// requests.
     pub(super) fn enter(slots: &Arc<Self>) -> Option<ConnectionSlot> {
         let mut state = slots.state();
         if state.taken < slots.capacity {
@@ -171,8 +172,8 @@ impl Drop for ConnectionSlot {
 }
 
 impl RequestSlot {
-    /// Waits for `login`, and meanwhile lets a new connection replace this one like an idle one.
-    /// Otherwise unauthenticated clients could occupy all slots with logins that have to wait.
+    /// Awaits `login`, treating the connection as idle and evictable in the meantime. Otherwise
+    /// unauthenticated clients could fill every slot with throttled logins.
     pub async fn replaceable_during<T>(&self, login: impl Future<Output = T>) -> T {
         let mut login = pin!(login);
         if let Some(result) = login.as_mut().now_or_never() {
@@ -215,7 +216,7 @@ impl<B: Body> TrackedBody<B> {
         }
     }
 
-    /// Tracks a response that has no end, without a time limit.
+    /// Tracks an endless streaming response, which has no time limit.
     pub(super) fn endless(body: B, answer: ActiveRequest) -> Self {
         Self {
             body,

@@ -19,7 +19,7 @@ pub(super) struct TimeLimited<T> {
     limit: Duration,
     /// Runs while the client is idle.
     timer: Option<Pin<Box<Sleep>>>,
-    /// The lease that permits writes. `None`: they need no lease.
+    /// The leader lease that writes require, if any.
     lease: Option<Lease>,
     /// Present while a write waits for the lease.
     renewal: Option<BoxFuture<'static, bool>>,
@@ -36,8 +36,8 @@ impl<T> TimeLimited<T> {
         }
     }
 
-    /// Permits writes only during a lease, because another node may have other data otherwise. They wait for its renewal, and
-    /// fail at the end of the leadership.
+    /// Allows writes only while the leader lease is valid, since another leader may have newer
+    /// data. Writes wait for a renewal, and fail if leadership is lost.
     pub(super) fn with_lease(self, lease: Option<Lease>) -> Self {
         Self { lease, ..self }
     }

@@ -1,4 +1,4 @@
-//! Metrics of the backup. Those of the archiver are 0 on followers and without a backup.
+//! Backup metrics. The archiver's metrics are 0 on followers and when backups aren't configured.
 
 use prometheus::{IntCounter, IntGauge, Registry};
 
@@ -9,13 +9,13 @@ use super::{counter, gauge};
 pub struct BackupMetrics {
     /// Age of the oldest committed record that the backup lacks.
     pub lag_seconds: IntGauge,
-    /// Earliest moment that the backup can restore, in seconds since 1970.
+    /// Earliest recovery point, in Unix seconds.
     pub earliest: IntGauge,
-    /// Latest moment that the backup can restore, in seconds since 1970.
+    /// Latest recovery point, in Unix seconds.
     pub latest: IntGauge,
-    /// Time of the last successful verification, in seconds since 1970.
+    /// Time of the last successful verification, in Unix seconds.
     pub verified: IntGauge,
-    /// Latest moment that a standby has downloaded, in seconds since 1970.
+    /// Latest recovery point that a standby has downloaded, in Unix seconds.
     pub restored: IntGauge,
     /// Size of all objects of the backup.
     pub bytes: IntGauge,

@@ -1,4 +1,4 @@
-//! Metrics of the log: syncs, entries, checkpoints and size.
+//! Message log metrics: syncs, entries, checkpoints and size.
 
 use std::time::Duration;
 

@@ -41,8 +41,7 @@ pub struct Metrics {
     forwarded_dropped: IntCounter,
     log: LogMetrics,
     confirm_seconds: Histogram,
-    /// Limits the pages with per-object metrics that are written at once. `/metrics` needs no
-    /// permit.
+    /// Limits concurrent per-object scrapes. `/metrics` needs no permit.
     pub(crate) scrapes: Arc<Semaphore>,
     /// Accepted connections.
     pub connections_opened: IntCounter,
@@ -52,7 +51,7 @@ pub struct Metrics {
     pub logins: Logins,
     /// Failed requests for the keys of token issuers.
     pub(crate) issuer_refresh_failures: IntCounter,
-    /// The time at which the current keys were fetched, in seconds since 1970, by token issuer.
+    /// When each token issuer's keys were last fetched, in Unix seconds.
     issuer_keys: IntGaugeVec,
     /// Open channels.
     pub(crate) channels: IntGauge,
@@ -66,9 +65,10 @@ pub struct Metrics {
     pub(crate) topology_memory: IntGauge,
     /// Memory of socket buffers that counts towards the memory limit.
     pub(crate) socket_memory: IntGauge,
-    /// Bytes by which consumers can increase the memory of messages in queues. The memory alarm counts them.
+    /// How much queued messages can still grow in memory, in bytes. It counts towards the memory
+    /// alarm.
     pub(crate) backlog_reserve: IntGauge,
-    /// Disk space of transient messages.
+    /// Disk space used by paged-out transient messages and unread output.
     pub paged_bytes: IntGauge,
     /// 1 during a disk alarm.
     pub(crate) disk_alarm: IntGauge,
@@ -84,7 +84,7 @@ pub struct Metrics {
     pub(crate) forwarded_connections: IntGauge,
     /// The backup, and the progress of a standby.
     pub backup: BackupMetrics,
-    /// Problems that an administrator has to solve.
+    /// Health issues that need an administrator.
     pub problems: Problems,
 }
 
@@ -143,11 +143,11 @@ impl Attempts {
 /// Connections that were dropped before their login.
 #[derive(Debug, Clone)]
 pub(crate) struct AcceptMetrics {
-    /// Connections of source addresses that exceed their rate.
+    /// Connections refused by the per-source rate limit.
     pub(crate) refused_by_rate: IntCounter,
-    /// Connections that were replaced by newer ones before their login.
+    /// Connections evicted by newer ones before login.
     pub(crate) shed: IntCounter,
-    /// Connections for whose login the node had no memory.
+    /// Connections evicted before login because memory was short.
     pub(crate) shed_for_memory: IntCounter,
     /// Connections of proxies without a valid header of the PROXY protocol.
     pub(crate) without_proxy_header: IntCounter,
@@ -177,11 +177,11 @@ pub struct TlsMetrics {
     pub(crate) reloads_refused: IntCounter,
     /// 1 while the files contain a rejected change.
     pub(crate) material_refused: IntGauge,
-    /// End of the server certificate's validity, in seconds since 1970.
+    /// Expiry time of the server certificate, in Unix seconds.
     pub certificate_not_after: IntGauge,
-    /// Time at which the first CA of `tls.ca` expires, in seconds since 1970. 0: no CA.
+    /// Earliest expiry of a CA in `tls.ca`, in Unix seconds, or 0 if there is none.
     pub ca_not_after: IntGauge,
-    /// Time at which the first revocation list expires, in seconds since 1970. 0: no list.
+    /// Earliest expiry of a revocation list, in Unix seconds, or 0 if there is none.
     pub(crate) crl_next_update: IntGauge,
 }
 
@@ -295,17 +295,17 @@ impl Metrics {
         self.confirm_seconds.observe(latency.as_secs_f64());
     }
 
-    /// Counts a message that was damaged on the disk.
+    /// Counts a message that was corrupt on disk.
     pub(crate) fn message_damaged(&self) {
         self.log.damaged_messages.inc();
     }
 
-    /// Counts damaged parts of the log, without which the node has started.
+    /// Counts corrupt parts of the message log that were skipped at startup.
     pub(crate) fn log_parts_lost(&self, count: u64) {
         self.log.lost_parts.inc_by(count);
     }
 
-    /// Returns the number of unreadable parts of the log and of damaged messages that this process has dropped.
+    /// Returns how many unreadable log parts and corrupt messages this process has dropped.
     pub fn disk_losses(&self) -> u64 {
         self.log.lost_parts.get() + self.log.damaged_messages.get()
     }
@@ -349,7 +349,7 @@ impl Metrics {
         }
     }
 
-    /// Adds changes of queues.
+    /// Adds queue declaration, creation and deletion counts.
     pub(crate) fn add(&self, traffic: &Traffic) {
         self.traffic.add(traffic);
     }
@@ -376,8 +376,7 @@ impl Metrics {
         self.forwarded_dropped.inc_by(counts.dropped);
     }
 
-    /// Returns the number of dead letters confirmed by their next queues, for queues with the
-    /// strategy at-least-once.
+    /// Returns how many at-least-once dead letters their target queues have confirmed.
     pub(crate) fn dead_letters_arrived(&self) -> u64 {
         self.dead_letters_arrived.get()
     }

@@ -1,10 +1,10 @@
 //! HTTP/1.1 server of the metrics and management ports. It limits clients and passes their requests
 //! to a router.
 //!
-//! Each request has ten seconds for its head, which may have 16 KiB. A client may wait ten seconds
-//! between two requests, and has to read part of a response within 15 seconds. A port has up to 512
-//! connections. Beyond that, a new connection replaces the one that has waited longest for a
-//! request, so that idle connections cannot block probes.
+//! A request head must arrive within ten seconds and fit in 16 KiB. A client may idle for ten
+//! seconds between two requests, and has to read part of a response within 15 seconds. A port has
+//! up to 512 connections. Beyond that, a new connection evicts the one that has been idle longest,
+//! so that idle connections cannot block probes.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ use crate::network::tls::ReloadableTls;
 pub struct ClientAddress {
     /// The client's address and port.
     pub address: SocketAddr,
-    /// The follower to which the client has connected. `None`: it has connected to this node.
+    /// The follower that forwards this client, or `None` if it is connected directly.
     pub via: Option<NodeId>,
 }
 
@@ -55,8 +55,9 @@ pub(crate) struct HttpServer {
 }
 
 impl HttpServer {
-    /// Starts to serve `router`. `tls`: `None` for a port without TLS. `lease`: `None` for a port that every node of a cluster
-    /// serves. `memory_limit`: that of the process in bytes.
+    /// Starts serving `router`. `tls` is `None` for a plaintext port, and `lease` is `None` for a
+    /// port that followers serve too. The process's `memory_limit`, in bytes, determines the number
+    /// of connection slots.
     pub(crate) fn start(
         acceptor: Acceptor,
         tls: Option<Arc<ReloadableTls>>,
