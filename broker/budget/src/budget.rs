@@ -160,11 +160,12 @@ impl Budget {
             threshold.cast_signed() - (used + growth + in_advance).cast_signed()
         };
         let until_full = headroom(level.full(), level.used());
-        let until_hard_stop = |used: u64| headroom(level.hard_stop(), used + level.sockets);
         // Negative if the node is already beyond what this class may fill.
         let free = match limits.priority {
-            Priority::Low => until_full.min(until_hard_stop(level.committed())),
-            Priority::Normal => until_full.min(until_hard_stop(level.in_use)),
+            Priority::Low => headroom(level.hard_stop(), level.committed()),
+            Priority::Normal => {
+                until_full.min(headroom(level.hard_stop(), level.in_use + level.sockets))
+            }
             Priority::High => until_full,
         };
         let charged = self.node.charged(class);

@@ -43,7 +43,8 @@ pub(crate) struct Limits {
 /// How full the node may be for a class to grow beyond its guaranteed share.
 #[derive(Clone, Copy)]
 pub(crate) enum Priority {
-    /// Up to the hard stop, counting the backlog reserve. For memory that stays in use.
+    /// Up to the hard stop, counting the backlog reserve. For memory that stays in use. Socket buffers
+    /// don't count, because the node resets sockets to make way.
     Low,
     /// Up to the hard stop.
     Normal,
@@ -67,15 +68,16 @@ impl Class {
 
     pub(crate) const fn limits(self) -> Limits {
         let (guaranteed, ceiling, priority) = match self {
-            Self::Connections => (10, 300, Priority::Low),
-            Self::IncompleteInput => (32, 167, Priority::Normal),
+            Self::Connections => (0, 300, Priority::Low),
+            Self::IncompleteInput => (22, 167, Priority::Normal),
             Self::UnprocessedInput => (0, 100, Priority::Normal),
-            Self::Publishes => (8, 60, Priority::Normal),
-            Self::Output => (20, 250, Priority::High),
+            Self::Publishes => (2, 60, Priority::Normal),
+            Self::Output => (12, 250, Priority::High),
             Self::DeadLetters => (0, 60, Priority::High),
             Self::Shovels => (0, 125, Priority::Low),
-            Self::Tasks => (10, 500, Priority::Normal),
-            Self::Essential => (0, 500, Priority::High),
+            Self::Tasks => (6, 500, Priority::Normal),
+            // The guarantee covers one password hash on the smallest supported broker.
+            Self::Essential => (38, 500, Priority::High),
         };
         Limits {
             guaranteed,

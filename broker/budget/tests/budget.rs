@@ -34,7 +34,7 @@ fn capacity_shrinks_from_the_ceiling_to_the_guarantee_as_the_node_fills() {
     let capacity = |used| budget_at(using(used)).usage(Class::Output).capacity;
     assert_eq!(
         [0, 800_000, 990_000].map(capacity),
-        [250_000, 120_000, 20_000]
+        [250_000, 120_000, 12_000]
     );
 }
 
@@ -71,6 +71,17 @@ fn only_lasting_memory_makes_way_for_the_backlog_reserve() {
     });
     assert!(budget.try_charge(Class::Shovels, 50_000).is_none());
     assert!(budget.try_charge(Class::Tasks, 50_000).is_some());
+}
+
+#[test]
+fn worker_can_log_in_while_blocked_publishers_fill_the_sockets() {
+    const MIB: u64 = 1 << 20;
+    let mut level = MemoryLevel::empty(512 * MIB);
+    (level.resident, level.in_use) = (360 * MIB, 360 * MIB);
+    level.sockets = level.full() - level.resident;
+    let budget = budget_at(level);
+    assert!(budget.try_charge(Class::Essential, 19 * MIB).is_some());
+    assert!(budget.try_charge(Class::Connections, 20 * MIB).is_some());
 }
 
 #[test]

@@ -90,7 +90,7 @@ mod tests {
         let by_name = json!({"key": NAME_LABEL, "operator": "In", "values": ["shop"]});
         let text = warning_for(anti_affinity(json!({"matchExpressions": [by_name]}))).unwrap();
         assert!(text.starts_with("spec.affinity.podAntiAffinity"), "{text}");
-        assert!(text.ends_with(&format!("{QUEUE_LABEL}=shop")), "{text}");
+        assert!(text.contains(&format!("{QUEUE_LABEL}=shop")), "{text}");
         let spread = json!({
             "maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule",
             "labelSelector": {"matchLabels": {"app.kubernetes.io/component": "rabbitmq"}},

@@ -110,7 +110,7 @@ async fn messages_move_to_another_queue_in_order() {
     let world = World::start().await;
     reject(&world, &["one", "two", "three"]).await;
     let path = "/warren/queues/%2F/dead/move";
-    for (destination, reason) in [("none", "not a queue"), ("dead", "another destination")] {
+    for (destination, reason) in [("none", "does not exist"), ("dead", "another destination")] {
         let body = json!({"count": 1, "destination": destination});
         let refused = world.post(path, body).await;
         assert!(refused.reason().contains(reason), "{refused:?}");

@@ -188,7 +188,7 @@ pub(super) mod tests {
     fn another_class_is_reported() {
         let message = message("1Gi", Some("fast"), &claim("1Gi", Some("standard"))).unwrap();
         let difference =
-            r#"has StorageClass "standard", but spec.storage.storageClassName is "fast""#;
+            r#"uses StorageClass "standard", but spec.storage.storageClassName is "fast""#;
         assert!(message.contains(difference), "{message}");
         assert!(
             message.contains(r#"with storage storageClassName "standard""#),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use warren_budget::{Account, Budget, Charge, Class, Owner, SMALL_OWNER_BYTES};
+use warren_budget::{Account, Budget, Charge, Class, Owner, SMALL_OWNER_BYTES, Usage};
 use warren_core::session::Session;
 
 /// Estimated memory of an idle connection.
@@ -49,7 +49,8 @@ impl ConnectionMemory {
             unsent: account.charge(Class::Output, 0),
             deferred: account.charge(Class::Output, 0),
         };
-        memory.add_object(budget, CONNECTION_BYTES + tls_bytes)?;
+        let bytes = CONNECTION_BYTES + tls_bytes;
+        memory.grow_objects(budget, bytes, |usage| bytes <= usage.room())?;
         Ok(memory)
     }
 
@@ -57,14 +58,26 @@ impl ConnectionMemory {
         self.objects.account()
     }
 
-    /// Charges `bytes` for a new object.
+    /// Charges `bytes` for a new channel or consumer. These may overshoot the class a little, so that
+    /// open connections keep working after new ones are refused.
     ///
     /// # Errors
     /// There is no memory for it. The error is meant for the client.
     pub(super) fn add_object(&mut self, budget: &Budget, bytes: u64) -> Result<(), String> {
+        self.grow_objects(budget, bytes, |usage| {
+            usage.charged + bytes <= usage.capacity + usage.ceiling / 8
+        })
+    }
+
+    fn grow_objects(
+        &mut self,
+        budget: &Budget,
+        bytes: u64,
+        fits: impl FnOnce(Usage) -> bool,
+    ) -> Result<(), String> {
         let own = self.owner.charged(Class::Connections);
         if budget.try_grow_if(&mut self.objects, bytes, |usage| {
-            own < SMALL_OWNER_BYTES || bytes <= usage.room()
+            own < SMALL_OWNER_BYTES || fits(usage)
         }) {
             return Ok(());
         }
@@ -109,8 +122,10 @@ mod tests {
     fn connection_leak_does_not_lock_out_other_users() {
         let budget = Budget::default();
         budget.set_level(MemoryLevel::empty(1 << 30));
-        let leaked = open_all(&budget, "leaky");
+        let mut leaked = open_all(&budget, "leaky");
         assert!((5_000..6_000).contains(&leaked.len()), "{}", leaked.len());
         assert_eq!(open_all(&budget, "worker").len(), 18);
+        let channels = std::iter::from_fn(|| leaked[0].add_object(&budget, CHANNEL_BYTES).ok());
+        assert!((10_000..100_000).contains(&channels.count()));
     }
 }

@@ -46,9 +46,7 @@ use crate::authentication::{Authenticated, LoginError};
 use crate::clock::lease::Lease;
 use crate::connections::info::ConnectionInfo;
 use crate::connections::{ConnectionCommand, ConnectionInbox, ConnectionMessage, UnreadOutput};
-use crate::limits::{
-    INPUT_MEMORY_PAUSE, PARTIAL_FRAME_PAUSE, PARTIAL_SLACK_BYTES, STALL, UNSENT_BYTES_MIN,
-};
+use crate::limits::{PARTIAL_FRAME_PAUSE, PARTIAL_SLACK_BYTES, STALL, UNSENT_BYTES_MIN};
 use crate::mailbox::inbox::ShardMessage;
 use crate::mailbox::metadata::MetadataResult;
 use crate::network::client_stream::ClientStream;
@@ -453,6 +451,7 @@ impl<S: ClientStream> Connection<S> {
         if self.accounting.waits_for_input_memory() {
             self.pause(HoldReason::InputMemory, PARTIAL_FRAME_PAUSE);
         }
+        self.pause_if_queues_are_busy();
         self.wait_for_consumers();
     }
 
@@ -482,9 +481,7 @@ impl<S: ClientStream> Connection<S> {
             return WakeReason::Socket(event);
         }
         self.read_turn.yield_if_over().await;
-        if self.accounting.waits_for_publishes() {
-            self.pause(HoldReason::BusyQueues, INPUT_MEMORY_PAUSE);
-        }
+        self.pause_if_queues_are_busy();
         let has_room = self.has_room();
         let max_bytes = self.read_bytes();
         let handles_stop = !self.is_shut_down;

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::Connection;
 use crate::connections::info::ConnectionInfo;
-use crate::limits::{ALARM_READ_BYTES, KEPT_OUTPUT_BYTES};
+use crate::limits::{ALARM_READ_BYTES, INPUT_MEMORY_PAUSE, KEPT_OUTPUT_BYTES};
 use crate::network::client_stream::ClientStream;
 use crate::overload::vhost_quotas::VhostQuota;
 
@@ -112,7 +112,7 @@ impl<S: ClientStream> Connection<S> {
             return Some(HoldReason::PendingRequest);
         }
         // The session's only other reason not to read is too many unconfirmed publishes.
-        if !self.session.is_reading() || self.accounting.waits_for_publishes() {
+        if !self.session.is_reading() {
             return Some(HoldReason::BusyQueues);
         }
         None
@@ -141,6 +141,14 @@ impl<S: ClientStream> Connection<S> {
     pub(super) fn pause_until(&mut self, reason: HoldReason, until: Instant) {
         if self.pause.is_none_or(|pause| pause.until < until) {
             self.pause = Some(Pause { reason, until });
+        }
+    }
+
+    /// Pauses while the publishes of all connections exceed their memory. Nothing signals the end of
+    /// that, so the task polls.
+    pub(super) fn pause_if_queues_are_busy(&mut self) {
+        if self.accounting.waits_for_publishes() {
+            self.pause(HoldReason::BusyQueues, INPUT_MEMORY_PAUSE);
         }
     }
 
