@@ -353,6 +353,7 @@ fn replaced_settings(ours: &VhostRecord, theirs: &VhostRecord) -> Option<String>
 fn check_connections(facts: &Facts<'_>, has_tenants: bool, plan: &mut Plan) {
     let mut protocols = BTreeSet::new();
     let mut tls_users = BTreeSet::new();
+    let mut unknown_users = BTreeSet::new();
     for connection in facts.connections {
         let protocol = &connection.protocol;
         if !protocol.is_empty() && !protocol.ends_with(" 0-9-1") {
@@ -362,11 +363,26 @@ fn check_connections(facts: &Facts<'_>, has_tenants: bool, plan: &mut Plan) {
         if connection.ssl == Some(true) && !has_tenants {
             tls_users.insert(&connection.user);
         }
+        // Warren's definitions omit its default user and service accounts. For RabbitMQ, such users are a risk instead.
+        if facts.snapshot.is_of_warren
+            && !has_tenants
+            && !connection.is_internal()
+            && facts.snapshot.topology.user(&connection.user).is_none()
+        {
+            unknown_users.insert(&connection.user);
+        }
     }
     if !protocols.is_empty() {
         plan.blockers.push(format!(
             "clients of the source use {}, but Warren speaks only AMQP 0-9-1. Stop them, or select other virtual hosts",
             names(protocols)
+        ));
+    }
+    if !unknown_users.is_empty() {
+        plan.warnings.push(format!(
+            "the users {} are connected to the source but aren't in its definitions, so they are not copied. Make sure that \
+             their applications can log in here",
+            names(unknown_users)
         ));
     }
     if !tls_users.is_empty() {

@@ -109,7 +109,7 @@ impl<'a> SharedBroker<'a> {
     /// Starts the relay pod unless it is already running, and returns it as `pod/NAME`.
     fn start_relay(&self, access: &Value) -> anyhow::Result<String> {
         let qualified = self.qualified_name();
-        let pod = format!("pod/warren-relay.{qualified}");
+        let pod = format!("pod/{}", self.relay_name());
         let found = self.kubectl.get(&[&pod, "--ignore-not-found"])?;
         let is_usable = matches!(text(&found["status"]["phase"]), "Pending" | "Running")
             && found["metadata"]["deletionTimestamp"].is_null();
@@ -127,6 +127,11 @@ impl<'a> SharedBroker<'a> {
         Ok(pod)
     }
 
+    /// The name contains no dots, because Kubernetes warns about those in a pod's name.
+    fn relay_name(&self) -> String {
+        format!("warren-relay-{}-in-{}", self.name, self.namespace)
+    }
+
     fn relay_pod(&self, config_map: &Value, access: &Value) -> Value {
         let image = text(&config_map["metadata"]["annotations"][IMAGE_ANNOTATION]);
         let server_name = config_map["data"]["server-name"].as_str();
@@ -139,7 +144,7 @@ impl<'a> SharedBroker<'a> {
             "apiVersion": "v1",
             "kind": "Pod",
             "metadata": {
-                "name": format!("warren-relay.{qualified}"),
+                "name": self.relay_name(),
                 // The broker's NetworkPolicy admits pods with this label.
                 "labels": {"warrenmq.dev/relay": self.name},
                 "ownerReferences": [{

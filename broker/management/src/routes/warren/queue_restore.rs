@@ -310,7 +310,7 @@ impl Restore {
             ensure!(
                 waiting == 0,
                 "queue '{}' already has {waiting} messages, so restoring it could create duplicates. Use --append to add the \
-                 restored messages after them. To skip this queue, restore the others one by one with restore-queue",
+                 restored messages after them",
                 queue.name
             );
         }
