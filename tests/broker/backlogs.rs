@@ -129,3 +129,25 @@ fn messages_in_a_retry_delay_are_counted_and_purged() -> Result<()> {
     ensure!(broker.api("/api/queues/%2F/retries")?["messages"] == 0);
     Ok(())
 }
+
+#[test]
+fn graceful_shutdown_writes_a_checkpoint_only_if_it_shortens_the_restart() -> Result<()> {
+    for (mebibytes, has_checkpoint) in [(1, false), (8, true)] {
+        let directory = DataDirectory::new()?;
+        let config = "[log]\ncheckpoint_bytes = 67108864";
+        let broker = Broker::start_with_config(&directory, config)?;
+        let mut connection = confirming(&broker)?;
+        connection.declare_queue("jobs", true, false)?;
+        let message = |_| (to_queue("jobs"), true, vec![0; 1 << 20]);
+        connection.publish_all((0..mebibytes).map(message))?;
+        connection.wait_for_confirms(mebibytes)?;
+        drop(connection);
+        broker.stop()?;
+        let checkpoint = directory.path().join("log/checkpoint");
+        ensure!(checkpoint.exists() == has_checkpoint, "{mebibytes} MiB");
+
+        let broker = Broker::start_with_config(&directory, config)?;
+        ensure!(broker.api("/api/queues/%2F/jobs")?["messages"] == mebibytes);
+    }
+    Ok(())
+}

@@ -20,6 +20,7 @@ use warren_config::Config;
 use warren_storage::LogWriter;
 
 use crate::cluster::{Cluster, MustRestart};
+use crate::node_log::log::CheckpointTrigger;
 use follower::MetricsPorts;
 use ports::{Ports, PortsTls, Servers};
 use reload::ReloadedSettings;
@@ -31,6 +32,7 @@ pub use startup::{Recovered, Startup, raise_file_limit};
 pub struct Node {
     handles: Handles,
     writer: LogWriter,
+    checkpoint: CheckpointTrigger,
     /// The configuration at startup.
     config: Config,
     /// The settings that are reloaded at runtime.

@@ -109,6 +109,19 @@ impl Node {
                 "cannot write the last acknowledgements to the message log; some messages will be redelivered after the restart"
             );
         }
+        // In a cluster, clients are waiting for the next leader, so a checkpoint would only prolong the outage.
+        if self.cluster.is_none() {
+            // Leave half of the remaining time for the backup.
+            let time = end.saturating_duration_since(Instant::now()) / 2;
+            if timeout(time, self.checkpoint.before_shutdown())
+                .await
+                .is_err()
+            {
+                info!(
+                    "no time for a final checkpoint; the next start will replay the end of the message log"
+                );
+            }
+        }
         if let Some(traces) = &self.handles.amqp.traces {
             traces.flush(end).await;
         }

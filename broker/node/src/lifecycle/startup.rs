@@ -184,7 +184,7 @@ impl Startup {
                 node: cluster.as_ref().map(|cluster| Arc::clone(&cluster.node)),
             },
         };
-        let (handles, writer) = start_tasks(&self.config, state, opened, resources)?;
+        let (handles, writer, checkpoint) = start_tasks(&self.config, state, opened, resources)?;
         if let Some(cluster) = &cluster {
             cluster.serve(
                 writer.handle(),
@@ -210,6 +210,7 @@ impl Startup {
         Ok(Node {
             handles,
             writer,
+            checkpoint,
             config: self.config,
             ports: self.ports,
             servers: Servers::default(),

@@ -84,7 +84,7 @@ pub(super) fn start_tasks(
     state: RecoveredState,
     opened: OpenedLog,
     resources: Resources,
-) -> anyhow::Result<(Handles, LogWriter)> {
+) -> anyhow::Result<(Handles, LogWriter, CheckpointTrigger)> {
     let last = opened.last.clone();
     let metrics = resources.metrics.clone();
     let memory = MemoryMonitor::new(
@@ -161,8 +161,9 @@ pub(super) fn start_tasks(
         spawn_vital("shard", ShardTask::new(parts, &log, &shard_handles).run());
     }
     let checked_bytes = config.log.check_bytes_per_second;
+    let checkpoint = log.checkpoint.clone();
     let writer = start_log_maintenance(log, checked_bytes, &handles);
-    Ok((handles, writer))
+    Ok((handles, writer, checkpoint))
 }
 
 /// Starts the task that measures memory and triggers paging of messages and unread output.

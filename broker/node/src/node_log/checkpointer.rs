@@ -154,6 +154,7 @@ impl Checkpointer {
             self.retention.use_spare_segment(true);
         }
         self.due.begin();
+        let total = self.due.total();
         // Check this before taking snapshots: a plan needs snapshots taken after the last compaction finished.
         let may_compact = progress.schedule.is_idle();
         let content = self.collect().await?;
@@ -163,6 +164,7 @@ impl Checkpointer {
         if has_others {
             self.retention.use_spare_segment(false);
         }
+        self.due.finish(total);
         Some(progress)
     }
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::Context;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 use warren_config::Config;
@@ -326,6 +326,9 @@ pub fn position(location: Location) -> Position {
 /// have a redundant copy.
 const TOPOLOGY_INTERVAL: Duration = Duration::from_secs(60);
 
+/// A shutdown writes a checkpoint if the log has grown by the usual checkpoint distance divided by this.
+const SHUTDOWN_CHECKPOINT_SHARE: u64 = 16;
+
 /// Counts the bytes since the last checkpoint, and wakes the checkpoint task when the next one is
 /// due.
 #[derive(Debug, Clone)]
@@ -336,6 +339,8 @@ pub(crate) struct CheckpointTrigger {
     notify: Arc<Notify>,
     /// Notified when the topology changes.
     topology: Arc<Notify>,
+    /// The value of `total` when the last finished round of the checkpoint task began.
+    finished: watch::Sender<u64>,
 }
 
 impl CheckpointTrigger {
@@ -346,6 +351,7 @@ impl CheckpointTrigger {
             enough: Arc::new(AtomicU64::new(enough)),
             notify: Arc::default(),
             topology: Arc::default(),
+            finished: watch::Sender::new(0),
         };
         due.written(since);
         due
@@ -367,6 +373,28 @@ impl CheckpointTrigger {
     /// Requests a checkpoint now.
     pub(crate) fn now(&self) {
         self.notify.notify_one();
+    }
+
+    /// Requests a checkpoint and waits for it, unless so little has been written since the last one that
+    /// replaying it is cheaper.
+    pub(crate) async fn before_shutdown(&self) {
+        let worthwhile = self.enough.load(Ordering::Relaxed) / SHUTDOWN_CHECKPOINT_SHARE;
+        if self.since.load(Ordering::Relaxed) < worthwhile {
+            return;
+        }
+        let written = self.total();
+        self.now();
+        // The channel can't close, because `self` holds a sender.
+        let _ = self
+            .finished
+            .subscribe()
+            .wait_for(|total| *total >= written)
+            .await;
+    }
+
+    /// Records the end of a round that began after `total` bytes.
+    pub(crate) fn finish(&self, total: u64) {
+        self.finished.send_replace(total);
     }
 
     /// Schedules a checkpoint in one minute to protect a topology change.
