@@ -694,6 +694,31 @@ fn plan_names_the_users_that_connect_with_tls() -> Result<()> {
 }
 
 #[test]
+fn plan_names_a_connected_default_user_that_is_not_copied() -> Result<()> {
+    let old_directory = DataDirectory::new()?;
+    let settings = warren_testkit::Settings {
+        variables: &[
+            ("WARREN_DEFAULT_USER", "app"),
+            ("WARREN_DEFAULT_PASS", "secret"),
+        ],
+        ..Default::default()
+    };
+    let source = Broker::start_with(&old_directory, settings)?;
+    let _client = Connection::open_as(source.address, "app", "secret", "/")?;
+    let directory = DataDirectory::new()?;
+    let new = Broker::start(&directory)?;
+    let from = format!("http://app:secret@{}", source.management);
+    let url = format!("--url=http://{}", new.management);
+    let output = Broker::command(&["migration", "plan", &from, &url])?.output()?;
+    let plan = String::from_utf8_lossy(&output.stdout);
+    ensure!(
+        plan.contains("'app' are connected to the source"),
+        "{output:?}"
+    );
+    Ok(())
+}
+
+#[test]
 fn stream_that_the_source_empties_in_the_middle_of_its_copy_is_a_loss() -> Result<()> {
     let (_old_directory, source) = broker()?;
     let (directory, new) = broker()?;
