@@ -34,12 +34,17 @@ struct Scenario {
     rounds: u64,
 }
 
+/// Under Valgrind, `prctl(PR_GET_AUXV)` returns Valgrind's own addresses, which crashes rustix. strace
+/// makes that call fail, so that rustix reads the file that Valgrind emulates instead.
+const LAUNCHER: &str = "strace -D -qq -o /dev/null -e trace=prctl -e inject=prctl:error=EINVAL \
+                        valgrind --quiet --tool=callgrind";
+
 const PHASES: [&str; 3] = ["publish", "deliver", "ack"];
 const QUEUE: &str = "jobs";
 
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
-    install_missing(&[("valgrind", "valgrind")])?;
+    install_missing(&[("valgrind", "valgrind"), ("strace", "strace")])?;
     for (column, broker) in arguments.brokers.iter().enumerate() {
         println!("column {}: {}", column + 1, broker.display());
     }
@@ -76,9 +81,10 @@ fn measure(program: &Path, scenario: Scenario) -> Result<[u64; 3]> {
     let profiles = tempfile::tempdir()?;
     let profile = profiles.path().join("callgrind.out");
     let out_file = format!("--callgrind-out-file={}", profile.display());
-    let launcher = ["valgrind", "--quiet", "--tool=callgrind", &out_file].map(OsStr::new);
+    let mut launcher: Vec<&OsStr> = LAUNCHER.split_whitespace().map(OsStr::new).collect();
+    launcher.extend([OsStr::new(&out_file), program.as_os_str()]);
     let settings = Settings {
-        program: &[launcher.as_slice(), &[program.as_os_str()]].concat(),
+        program: &launcher,
         ..Settings::default()
     };
     let broker = Broker::start_with(&directory, settings)?;
