@@ -8,7 +8,7 @@ use crate::class::Class;
 /// A holder of memory. Its totals include those of the accounts below it.
 #[derive(Debug, Default)]
 pub struct Account {
-    parent: Option<Arc<Account>>,
+    parent: Option<Arc<Self>>,
     /// Bytes by class.
     charged: [AtomicU64; Class::ALL.len()],
 }

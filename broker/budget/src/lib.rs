@@ -23,6 +23,17 @@
 //! disconnect.
 //!
 //! The crate does no I/O and reads no clock.
+//!
+//! # Modules
+//!
+//! A module imports only from the rows below its own.
+//!
+//! | modules | purpose |
+//! | --- | --- |
+//! | `budget`, `eviction` | what still fits; whom to disconnect |
+//! | `account` | the tree of accounts, and charges |
+//! | `class` | the classes and their limits |
+//! | `level` | a measurement and its thresholds |
 
 mod account;
 mod budget;

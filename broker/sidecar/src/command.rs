@@ -21,8 +21,8 @@ pub struct Flags {
     /// Check readiness: exit with 0 if a sidecar is accepting connections, and 1 otherwise.
     #[arg(long)]
     ready: bool,
-    /// Address to listen on for applications; can be repeated. Default: 127.0.0.1:5672 and
-    /// [::1]:5672.
+    /// Address to listen on for applications; can be repeated. Default: `127.0.0.1:5672` and
+    /// `[::1]:5672`.
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = socket_address)]
     listen: Vec<SocketAddr>,
     /// File containing the pod's ServiceAccount token.

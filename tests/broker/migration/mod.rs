@@ -705,15 +705,15 @@ fn plan_names_a_connected_default_user_that_is_not_copied() -> Result<()> {
     };
     let source = Broker::start_with(&old_directory, settings)?;
     let _client = Connection::open_as(source.address, "app", "secret", "/")?;
-    let directory = DataDirectory::new()?;
-    let new = Broker::start(&directory)?;
-    let from = format!("http://app:secret@{}", source.management);
-    let url = format!("--url=http://{}", new.management);
-    let output = Broker::command(&["migration", "plan", &from, &url])?.output()?;
-    let plan = String::from_utf8_lossy(&output.stdout);
+    let (_directory, new) = broker()?;
+    let mut request = Addresses::of(&source).request("prepare");
+    request["source"]["username"] = "app".into();
+    request["source"]["password"] = "secret".into();
+    new.put(steps::MIGRATION, &request)?;
+    let warnings = new.api(steps::MIGRATION)?["warnings"].to_string();
     ensure!(
-        plan.contains("'app' are connected to the source"),
-        "{output:?}"
+        warnings.contains("'app' are connected to the source"),
+        "{warnings}"
     );
     Ok(())
 }

@@ -53,7 +53,7 @@ pub(crate) async fn listen(
     }
 }
 
-/// Waits for one of the [`HANDSHAKES`] pre-login slots, then spawns the connection's task.
+/// Waits for a pre-login slot, then spawns the connection's task.
 async fn admit(client: Client, tls: Option<&Arc<ReloadableTls>>, server: &Arc<AmqpServer>) {
     let Client {
         stream,

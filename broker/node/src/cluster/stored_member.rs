@@ -123,7 +123,7 @@ impl StoredMember {
     }
 
     /// Becomes the leader of a single-node cluster. Starts a new term in the log; the caller must append [its first
-    /// record](Record::first_of_term).
+    /// record](warren_storage::Record::first_of_term).
     ///
     /// Also clears the member limit. Removed nodes can't rejoin anyway, because this node doesn't listen on the cluster port.
     ///
