@@ -101,14 +101,6 @@ pub const SETTLE_RANGES: usize = 4_096;
 /// The rest wait in the queue.
 pub const DEAD_LETTERS_IN_FLIGHT: usize = 256;
 
-/// Maximum dead letters per queue waiting to be sent, at 16 bytes each. At the limit, expired
-/// messages stay in the queue and block those behind them. Rejected messages may exceed it.
-pub const DEAD_LETTERS_WAITING: usize = 64 << 10;
-
-/// Floor for [`DEAD_LETTERS_WAITING`] when a shard with many queues and little memory scales it
-/// down.
-pub const DEAD_LETTERS_WAITING_MIN: usize = 16;
-
 /// Once a full queue has this many dead letters waiting, the publishes it rejects are no longer
 /// dead-lettered.
 pub const REFUSED_DEAD_LETTERS: usize = 4_096;

@@ -231,22 +231,18 @@ pub(crate) const COMPACTION_REFERENCES: u64 = 1 << 20;
 /// has nothing to spare. They take up to 256 KiB.
 pub(crate) const COMPACTION_REFERENCES_MIN: u64 = 4_096;
 
-/// How often the memory allowance for dead letters is renewed during a memory alarm.
+/// How often the memory allowance for dead letters is renewed.
 pub(crate) const DEAD_LETTER_MEMORY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How often free disk space is measured. It is also measured for each new segment.
 pub(crate) const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Each shard may hold one expired message awaiting dead-lettering per this many bytes of the
-/// memory limit. At 64 bytes each, all shards together use an eighth of the limit.
-pub(crate) const MEMORY_PER_WAITING_DEAD_LETTER: u64 = 16 << 10;
-
 /// Busy ordering keys across all shards may use 1/N of the memory limit. Beyond that, messages with
 /// other keys wait in their queue.
 pub(crate) const KEY_MEMORY_SHARE: u64 = 4;
 
-/// A dead letter or delayed message that adds at least this many bytes to its target queues is held
-/// back until it fits below the memory watermark.
+/// A dead letter or delayed message that adds at least this many bytes to the indexes of its target
+/// queues stops moving early in a memory alarm.
 pub(crate) const LARGE_FANOUT_BYTES: u64 = 16 << 10;
 
 /// During a disk alarm, dead letters may use 1/N of the disk space left for them between one

@@ -12,7 +12,7 @@
 //! The router drops unroutable messages.
 //! With the strategy `at-least-once` it returns them to the source queue, which sends them again after
 //! [`DEAD_LETTER_RETRY_MILLIS`](crate::limits::DEAD_LETTER_RETRY_MILLIS). With any strategy, it also returns a message
-//! that has no room to [grow](Growth).
+//! for which the node has [no room](RouterContext::admit).
 
 mod outgoing;
 mod partial_delivery;
@@ -23,4 +23,4 @@ mod x_death;
 #[cfg(test)]
 mod tests;
 
-pub use router::{DeadLetterRouter, Growth, RouterContext, RouterCounts};
+pub use router::{DeadLetterRouter, Demand, RouterContext, RouterCounts};

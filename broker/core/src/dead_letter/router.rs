@@ -20,28 +20,28 @@ pub struct RouterContext<'a> {
     pub topology: &'a Topology,
     /// Returns random bits for exchanges that choose queues at random.
     pub random: &'a mut dyn FnMut() -> u128,
-    /// Returns whether there is room for a message that grows, and reserves it. Otherwise the message returns to its
-    /// queue, which retries later.
-    pub reserve: &'a mut dyn FnMut(&Growth) -> bool,
-    /// Returns whether the lists of this number of queues have memory for another message. This also concerns a message that
-    /// does not grow: its next queue can need more for it than its source queue frees.
-    pub has_list_memory: &'a dyn Fn(DeadLetterReason, usize) -> bool,
+    /// Returns whether the node has room for a message, and reserves it. Otherwise the message returns to its queue,
+    /// which retries later.
+    pub admit: &'a mut dyn FnMut(&Demand) -> bool,
 }
 
-/// The bytes that a message needs in its next queues beyond those that it frees in its source queue. A message grows
-/// by its header `x-death`, and by each further queue.
+/// What a routed message needs in its target queues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Growth {
-    /// Growth of the queues' sizes. The message counts once for each queue.
-    pub stored_bytes: u64,
-    /// Estimated growth of the memory.
-    pub memory_bytes: u64,
-    /// The part of it that several queues need for their lists of messages. It cannot go to disk.
-    pub queue_bytes: u64,
-    /// The message was a dead letter before, and no consumer has rejected it since.
-    pub is_repeated: bool,
-    /// The number of the message, see [`DeadLetterRouter::is_in_flight`].
+pub struct Demand {
+    /// Identifies the message for [`DeadLetterRouter::is_in_flight`].
     pub number: u64,
+    /// Size of the publish, which is what it may add to the disk.
+    pub bytes: u64,
+    /// Growth of the virtual host's stored bytes. A message grows by its `x-death` header, and counts once per queue.
+    pub stored_growth: u64,
+    /// Estimated growth of memory. Zero if `stored_growth` is.
+    pub memory_growth: u64,
+    /// The part of `memory_growth` for the indexes of several queues. It can't be paged to disk.
+    pub fanout_bytes: u64,
+    /// The message was already a dead letter, and no consumer has rejected it since.
+    pub is_repeated: bool,
+    /// A timer is moving the message to exactly one queue, as when it leaves a retry queue.
+    pub is_timed_move: bool,
 }
 
 /// State machine for all messages between two queues. Its size is bounded by the number of messages
@@ -57,8 +57,6 @@ pub struct DeadLetterRouter {
     partial_deliveries: PartialDeliveries,
     target_cache: TargetCache,
     shards: ShardInputs,
-    /// Bytes of publishes since the last [`Self::take_published`].
-    published: u64,
     /// Work of routing since the last [`Self::take_routing_cost`].
     routing_cost: usize,
     /// Dropped messages since the last [`Self::take_dropped`], by source queue.
@@ -143,14 +141,14 @@ impl DeadLetterRouter {
         self.in_flight_messages.len()
     }
 
-    /// Returns true until all next queues have answered the message with this [`Growth::number`].
+    /// Returns true until all next queues have answered the message with this [`Demand::number`].
     pub fn is_in_flight(&self, number: u64) -> bool {
         self.in_flight_messages.contains_key(&number)
     }
 
-    /// Bytes of publishes since the last call, see [`PublishBatch::size`](crate::queue::PublishBatch::size).
-    pub fn take_published(&mut self) -> u64 {
-        core::mem::take(&mut self.published)
+    /// Returns the size of the publishes that [`Self::next_shard_inputs`] hasn't taken yet, in bytes.
+    pub fn publish_bytes(&self) -> usize {
+        self.shards.publish_bytes()
     }
 
     /// Work of routing since the last call, as compared bindings.
@@ -214,17 +212,25 @@ impl DeadLetterRouter {
         let before = dead_letter.message.size() as u64;
         let after = parts.len() as u64;
         let per_queue = bytes_per_queue(parts.attributes.priority, targets.len());
-        let queue_bytes = (targets.len() * per_queue) as u64;
-        let growth = Growth {
-            stored_bytes: (after * targets.len() as u64).saturating_sub(before),
-            memory_bytes: queue_bytes + bytes_in_memory(&targets, persistent, after),
-            queue_bytes,
-            is_repeated: outgoing.is_repeated(),
+        let fanout_bytes = (targets.len() * per_queue) as u64;
+        let stored_growth = (after * targets.len() as u64).saturating_sub(before);
+        let is_timed = matches!(
+            dead_letter.reason,
+            DeadLetterReason::Expired | DeadLetterReason::DelayElapsed
+        );
+        let demand = Demand {
             number: self.last_in_flight + 1,
+            bytes: after + fanout_bytes,
+            stored_growth,
+            memory_growth: match stored_growth {
+                0 => 0,
+                _ => fanout_bytes + bytes_in_memory(&targets, persistent, after),
+            },
+            fanout_bytes,
+            is_repeated: outgoing.is_repeated(),
+            is_timed_move: is_timed && targets.len() == 1,
         };
-        let has_room = (context.has_list_memory)(dead_letter.reason, targets.len())
-            && (growth.stored_bytes == 0 || (context.reserve)(&growth));
-        if !has_room {
+        if !(context.admit)(&demand) {
             if let Some(accepted) = accepted {
                 self.partial_deliveries.insert(source, accepted);
             }
@@ -247,7 +253,6 @@ impl DeadLetterRouter {
         parts: Parts<'_>,
     ) {
         self.last_in_flight += 1;
-        let bytes_before = self.shards.publish_bytes();
         let payload = self.shards.payload(parts, targets.len());
         for group in targets.chunk_by(|a, b| !in_flight.is_retry && a.shard == b.shard) {
             for (kind, queues) in BatchKind::split(group, persistent) {
@@ -280,7 +285,6 @@ impl DeadLetterRouter {
                 );
             }
         }
-        self.published += (self.shards.publish_bytes() - bytes_before) as u64;
         self.in_flight_messages
             .insert(self.last_in_flight, in_flight);
     }

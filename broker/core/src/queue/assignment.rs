@@ -142,7 +142,7 @@ impl Queue {
         if self.consumers.next_candidate(self.settings.kind).is_none() {
             return 0;
         }
-        let limit = if context.alarms.memory {
+        let limit = if context.memory_alarm {
             ASSIGNED_DURING_ALARM
         } else {
             ASSIGNED_OF_QUEUE

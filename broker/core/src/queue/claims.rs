@@ -16,9 +16,9 @@
 use alloc::vec::Vec;
 
 use super::claimants::{Claimants, Presence};
+use super::dead_letters::HELD_BY_ROUTER;
 use super::dispatch::QueueContext;
 use super::event::Event;
-use super::expiry::HELD_BY_ROUTER;
 use super::input::{Claim, ClaimantRequest};
 use super::store::{State, Transition};
 use super::{Queue, Settlement};

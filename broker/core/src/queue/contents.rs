@@ -134,15 +134,6 @@ impl Queue {
         }
         self.end_lost_claimants(context);
         let keeps_dead_letters = self.keeps_dead_letters_in_purge(context);
-        // Dead-letter overdue messages instead of purging them, except during an alarm: the purge is then meant to free
-        // space, and dead letters would need more.
-        if keeps_dead_letters
-            && self.settings.dead_lettering == DeadLettering::AtMostOnce
-            && !context.alarms.memory
-            && !context.alarms.disk
-        {
-            self.dead_letter_overdue(context);
-        }
         let before = self.messages().total();
         // Delayed retries and dead letters can keep ordering keys busy, so purge them before the messages waiting for
         // those keys.
@@ -175,7 +166,7 @@ impl Queue {
         };
         self.settings.dead_lettering != DeadLettering::AtLeastOnce
             && !features.dead.are_undeliverable(context.now_ms)
-            && !self.are_dead_letters_stalled(context)
+            && !self.are_dead_letters_stalled(context.now_ms)
     }
 
     fn purge_dead_letters(&mut self, context: &mut QueueContext<'_>) {
@@ -188,7 +179,7 @@ impl Queue {
                 .removed_dead_letters
                 .push((self.id, features.dead.count()));
         }
-        let (in_flight, waiting) = features.dead.take_all(context.budget);
+        let (in_flight, waiting) = features.dead.take_all(context.credit);
         // The router will still settle these messages. The queue ignores those settlements.
         for position in in_flight {
             self.remove(position, State::Held, context);

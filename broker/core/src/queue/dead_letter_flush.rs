@@ -1,10 +1,10 @@
-//! Waits until the dead letters of a queue have reached their next queues.
+//! Waits until a queue's dead letters have reached their target queues.
 //!
 //! RabbitMQ routes a dead letter at once. Here it stays in its queue for a while, and the router uses the topology of that
 //! later time. A change that deletes the queue or the route therefore *flushes* the queue first.
 //!
-//! Dead letters leave in order, so a flush counts departures until those from before its start have left. It therefore also
-//! ends in a queue that always has new ones.
+//! Dead letters leave in order, so a flush only has to count departures. It ends even if the queue keeps producing new
+//! dead letters.
 
 use alloc::vec::Vec;
 
@@ -46,28 +46,26 @@ impl Flushes {
 }
 
 impl Queue {
-    /// Returns true if messages are on their way to the next queues, or wait for their turn.
+    /// Returns true if the queue has dead letters that haven't reached their target queues.
     pub(super) fn is_sending_dead_letters(&self) -> bool {
         self.features
             .as_ref()
-            .is_some_and(|features| features.dead.count() > 0 || features.dead.awaits_budget)
+            .is_some_and(|features| features.dead.count() > 0)
     }
 
-    /// Returns true until all flushes have ended.
-    pub(super) fn is_flushing(&self) -> bool {
+    /// Returns true if the queue waits for something that no input announces: free memory, a repair, or a flush timeout.
+    pub(super) fn polls_dead_letters(&self) -> bool {
         self.features
             .as_ref()
-            .is_some_and(|features| !features.flushes.pending.is_empty())
+            .is_some_and(|it| it.dead.is_head_blocked || !it.flushes.pending.is_empty())
     }
 
     /// Starts a flush, which [`Self::advance_flushes`] ends.
     pub(super) fn start_flush(&mut self, request: u64, deadline_ms: Option<u64>) {
-        // Any ready message may be overdue. The bound becomes exact when none is.
-        let most = self.messages().waiting();
-        let flushes = &mut self.features.get_or_insert_default().flushes;
-        flushes.pending.push(Flush {
+        let features = self.features.get_or_insert_default();
+        features.flushes.pending.push(Flush {
             request,
-            until: flushes.departed + most,
+            until: features.flushes.departed + features.dead.count(),
             deadline_ms,
         });
     }
@@ -75,12 +73,15 @@ impl Queue {
     /// Ends the flushes that are complete, or that cannot complete. Call it after each dispatch.
     pub(super) fn advance_flushes(&mut self, context: &mut QueueContext<'_>) {
         self.track_progress(context.now_ms);
-        if !self.is_flushing() {
+        if self
+            .features
+            .as_ref()
+            .is_none_or(|it| it.flushes.pending.is_empty())
+        {
             return;
         }
-        let is_stalled = self.are_dead_letters_stalled(context);
+        let is_stalled = self.are_dead_letters_stalled(context.now_ms);
         let is_parked = self.has_unroutable_at_least_once(context.now_ms);
-        let has_overdue = self.is_sending_dead_letters() && self.has_overdue(context.now_ms);
         let Some(features) = &mut self.features else {
             return;
         };
@@ -89,12 +90,9 @@ impl Queue {
         let flushes = &mut features.flushes;
         let all_present = flushes.departed + dead_letters;
         flushes.pending.retain_mut(|flush| {
-            if has_returned {
-                // A dead letter that the router has returned continues behind all later ones.
-                flush.until = flush.until.max(all_present);
-            }
-            if !has_overdue {
-                flush.until = flush.until.min(all_present);
+            // Later dead letters can overtake a returned one, so wait for them too. A purge can leave fewer to wait for.
+            if has_returned || flush.until > all_present {
+                flush.until = all_present;
             }
             let is_late = flush.deadline_ms.is_some_and(|at| context.now_ms >= at);
             let result = if flushes.departed >= flush.until || is_parked {
@@ -131,16 +129,15 @@ impl Queue {
     }
 
     /// Returns true if the dead letters have found no room for [`DEAD_LETTER_STALL_MILLIS`].
-    pub(super) fn are_dead_letters_stalled(&self, context: &QueueContext<'_>) -> bool {
+    pub(super) fn are_dead_letters_stalled(&self, now_ms: u64) -> bool {
         let Some(features) = &self.features else {
             return false;
         };
         let Some(progress_at) = features.flushes.progress_at else {
             return false;
         };
-        let has_failed = features.dead.retry_at().is_some();
+        let has_failed = features.dead.retry_at().is_some() || features.dead.is_head_blocked;
         // A slow disk or a busy router alone is no reason to give up.
-        (has_failed || context.alarms.disk)
-            && context.now_ms.saturating_sub(progress_at) >= DEAD_LETTER_STALL_MILLIS
+        has_failed && now_ms.saturating_sub(progress_at) >= DEAD_LETTER_STALL_MILLIS
     }
 }

@@ -3,11 +3,12 @@
 use alloc::vec::Vec;
 use core::task::Poll;
 
+use super::activity::DeadLetterCounts;
 use super::activity::QueueCounters;
 use super::claim_window::ClaimWindow;
 use super::consumer::DeliveryRoom;
 use super::consumers::Consumers;
-use super::dead_letter_budget::DeadLetterBudget;
+use super::dead_letter_credit::DeadLetterCredit;
 use super::event::{Event, ShardOutput};
 use super::key_order::KeyOrder;
 use super::message_cache::MessageCache;
@@ -35,13 +36,6 @@ pub(super) struct MessageSource<'a> {
     pub(super) reads: LogReads,
 }
 
-/// The alarms of the node that are on.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct ActiveAlarms {
-    pub(super) memory: bool,
-    pub(super) disk: bool,
-}
-
 /// The shard's state and I/O that a queue borrows while it handles an input.
 pub(super) struct QueueContext<'a> {
     /// Clock in milliseconds since the Unix epoch.
@@ -50,12 +44,13 @@ pub(super) struct QueueContext<'a> {
     pub(super) started_ms: u64,
     /// See [`Shard::set_claim_timeout`](super::Shard::set_claim_timeout).
     pub(super) claim_timeout: Option<u64>,
-    pub(super) alarms: ActiveAlarms,
+    pub(super) memory_alarm: bool,
     pub(super) source: MessageSource<'a>,
     pub(super) out: &'a mut ShardOutput,
     /// Settlements to log.
     pub(super) settlements: &'a mut SettlementLog,
-    pub(super) budget: &'a mut DeadLetterBudget,
+    pub(super) credit: &'a mut DeadLetterCredit,
+    pub(super) dead_letter_counts: &'a mut DeadLetterCounts,
 }
 
 impl QueueContext<'_> {

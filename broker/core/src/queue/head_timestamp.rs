@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use warren_amqp::Header;
 
-use super::expiry::HELD_BY_ROUTER;
+use super::dead_letters::HELD_BY_ROUTER;
 use super::message_cache::MessageCache;
 use super::paging::PagedMessage;
 use super::store::Body;

@@ -27,14 +27,18 @@ impl Shard {
             queue.assert_invariants();
             memory_use.replace(MemoryUse::default(), queue.memory_use);
             if let Some(features) = &queue.features {
-                dead_letter_bytes += features.dead.budget_bytes();
+                dead_letter_bytes += features.dead.credit_used();
             }
             if let Some(at) = queue.deadline {
                 deadlines.insert((at, *id));
             }
         }
         assert_eq!(self.memory_use, memory_use, "memory of all queues");
-        assert_eq!(self.budget.bytes(), dead_letter_bytes, "dead-letter budget");
+        assert_eq!(
+            self.dead_letter_credit.used(),
+            dead_letter_bytes,
+            "dead-letter credit"
+        );
         assert_eq!(self.deadlines, deadlines, "deadlines of all queues");
     }
 }

@@ -433,7 +433,6 @@ impl Queue {
         let mut expired = false;
         while let Some(position) = self.key_order().and_then(|order| order.next_due())
             && self.store.extra(position).is_expired(context.now_ms)
-            && self.has_room_to_wait()
         {
             let reason = DeadLetterReason::Expired;
             self.dead_letter(position, State::BehindKey, reason, context);

@@ -56,8 +56,10 @@ mod retry_delays;
 mod settlement;
 
 // Expiry and dead letters.
-mod dead_letter_budget;
+mod dead_letter_credit;
+mod dead_letter_fifo;
 mod dead_letter_flush;
+mod dead_letters;
 mod expiry;
 mod waiting_dead_letters;
 
@@ -133,10 +135,10 @@ use crate::queue_settings::SharedSettings;
 use activity::Activity;
 use admission::QUORUM_PRIORITY;
 use claimants::Claimants;
+use dead_letters::HELD_BY_ROUTER;
 use dispatch::{
     DeliveredCounts, GetRecipient, QueueContext, RoundRobinRecipient, SkipReason, SkippedMessage,
 };
-use expiry::HELD_BY_ROUTER;
 use feature_state::FeatureState;
 use lazy_consumers::LazyConsumers;
 use memory_use::MemoryUse;

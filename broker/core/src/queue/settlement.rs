@@ -3,8 +3,8 @@
 use alloc::vec::Vec;
 
 use super::consumers::{Consumers, HolderToken};
+use super::dead_letters::HELD_BY_ROUTER;
 use super::dispatch::QueueContext;
-use super::expiry::HELD_BY_ROUTER;
 use super::store::{Held, State, Transition};
 use super::{DeadLetterReason, PositionRange, Queue, QueueKind, RetryType, Settlement};
 use crate::identity::{ChannelKey, ConnectionId};
@@ -90,7 +90,7 @@ impl Queue {
                 .finish(*range, context.settlements, |position, holder| {
                     let is_holder = match holder {
                         HELD_BY_ROUTER if channel == ChannelKey::NODE => {
-                            features.dead.finish(position, context.budget);
+                            features.dead.finish(position, context.credit);
                             features.flushes.record_departure(context.now_ms);
                             true
                         }
@@ -199,7 +199,7 @@ impl Queue {
                 Settlement::Ack | Settlement::Reject => {
                     self.features
                         .as_mut()
-                        .and_then(|features| features.dead.finish(position, context.budget));
+                        .and_then(|features| features.dead.finish(position, context.credit));
                     self.remove(position, State::Held, context);
                 }
                 Settlement::Requeue | Settlement::Nack | Settlement::Fail | Settlement::Return => {

@@ -4,7 +4,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::activity::{DeadLetterCounts, FirstSettlements, QueueCounters, QueueSample};
-use super::expiry::HELD_BY_ROUTER;
+use super::dead_letters::HELD_BY_ROUTER;
 use super::key_order::KeyStatistics;
 use super::publish_once::Publishers;
 use super::{Amount, Contents, DeadLetterReason, Queue, QueueKind, Redeliveries, Shard};
@@ -254,7 +254,7 @@ impl Shard {
     pub fn summary(&self) -> ShardSummary {
         let mut summary = ShardSummary {
             by_kind: self.deleted_counters,
-            dead_letters: self.budget.dead_letters,
+            dead_letters: self.dead_letter_counts,
             store_bytes: self.publishers.iter().map(Publishers::memory_bytes).sum(),
             ..ShardSummary::default()
         };

@@ -1,19 +1,27 @@
-//! Dead letters that wait for their turn, in the order of their arrival.
+//! A compact list of the dead letters that are waiting for credit.
 //!
-//! Consumers can reject a whole backlog while its dead letters have no room. Each message therefore has a reserve for its
-//! entry in this list. The middle of a long list is packed, so that the reserve can be small.
+//! A whole backlog can expire or be rejected at once, so every queued message has a memory reserve for its entry in this
+//! list. Packing the middle of a long list keeps that reserve small.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use super::DeadLetterReason;
-use super::feature_state::PendingDeadLetter;
 use crate::encoding::{put_signed, put_varint, take_signed, take_varint};
 use crate::spare_capacity::SpareCapacity;
 
 /// Dead letters in a packed block.
 const BLOCK_LEN: usize = 32;
+
+/// A message that is leaving its queue as a dead letter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct PendingDeadLetter {
+    pub(super) position: u64,
+    /// Size of the body in bytes.
+    pub(super) bytes: u32,
+    pub(super) reason: DeadLetterReason,
+}
 
 /// A list with about five bytes for each entry. Its order is `front`, `blocks`, `back`.
 #[derive(Debug, Default)]

@@ -1,7 +1,7 @@
 //! The task that drives a shard. It passes inputs to the shard's state machine, entries to the
 //! message log, and events to connections.
 
-mod dead_letter_memory;
+mod dead_letter_admission;
 pub(crate) mod dead_letters;
 pub mod drains;
 pub(crate) mod entries;
@@ -29,8 +29,7 @@ use crate::clock::downtime::Downtime;
 use crate::connections::Connections;
 use crate::consensus::Consensus;
 use crate::limits::{
-    KEY_MEMORY_SHARE, LONGEST_SLEEP, MEMORY_PER_WAITING_DEAD_LETTER, PAGING_WAIT, SETTLE_DELAY,
-    SHARD_BATCHES_AT_ONCE, SHARDS,
+    KEY_MEMORY_SHARE, LONGEST_SLEEP, PAGING_WAIT, SETTLE_DELAY, SHARD_BATCHES_AT_ONCE, SHARDS,
 };
 use crate::mailbox::inbox::{Inbox, ShardMessage};
 use crate::mailbox::metadata::{Deletions, MetadataHandle};
@@ -263,14 +262,10 @@ impl ShardTask {
         self.shard.set_delivery_room(output_memory.room());
         // The memory limit changes when the pod is resized.
         let memory_limit = self.alarms.memory().limit;
-        let waiting = memory_limit / MEMORY_PER_WAITING_DEAD_LETTER;
-        self.shard
-            .set_waiting_dead_letters(usize::try_from(waiting).unwrap_or(usize::MAX));
         self.shard
             .set_key_memory(memory_limit / KEY_MEMORY_SHARE / u64::from(SHARDS.get()));
         let alarms = *self.alarm_set.borrow();
         self.shard.set_memory_alarm(alarms.memory().is_some());
-        self.shard.set_disk_alarm(alarms.disk().is_some());
         // In this order, a stall between the two readings can't be in the clock but missing from the downtime.
         let now_ms = self.clock.unix_millis();
         let downtime_ms = self.downtime.millis();

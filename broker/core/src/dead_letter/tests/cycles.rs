@@ -76,7 +76,7 @@ fn dead_letters_without_room_to_grow_wait_in_their_queues() {
     for queue in queues {
         node.bind("all", queue, "");
     }
-    node.has_room = |growth| !growth.is_repeated;
+    node.has_room = |demand| !demand.is_repeated;
     let (copy, targets) = node.route_one(queues[0], DeadLetterReason::Expired, &plain("", "one"));
     assert_eq!(
         targets,
@@ -107,29 +107,20 @@ fn x_death_counts_as_growth_only_when_it_gets_an_entry() {
     node.has_room = |_| false;
     node.dead_letter(work, 1, DeadLetterReason::Rejected, &plain("", "work"));
     assert_eq!(node.take_output().settled, [(work, 1, Settlement::Return)]);
-    node.has_room = |growth| (100..1_000).contains(&growth.stored_bytes);
+    node.has_room = |demand| (100..1_000).contains(&demand.stored_growth);
     let (again, _) = node.route_one(work, DeadLetterReason::Rejected, &plain("", "work"));
-    node.has_room = |_| false;
+    node.has_room = |demand| demand.stored_growth == 0 && demand.memory_growth == 0;
     let (_, targets) = node.route_one(work, DeadLetterReason::Rejected, &again);
     assert_eq!(targets, [work]);
 }
 
 #[test]
-fn dead_letter_that_does_not_grow_waits_for_the_memory_of_lists() {
+fn unroutable_dead_letter_needs_no_room() {
     let mut node = Node::new();
     let work = node.queue("work", &[("x-dead-letter-exchange", "")]);
-    let (again, _) = node.route_one(work, DeadLetterReason::Rejected, &plain("", "work"));
-    node.has_list_memory = false;
-    node.dead_letter(work, 1, DeadLetterReason::Rejected, &again);
-    assert_eq!(node.take_output().settled, [(work, 1, Settlement::Return)]);
-
+    node.has_room = |_| false;
     node.dead_letter(work, 2, DeadLetterReason::Rejected, &plain("", "none"));
-    let settled = node.take_output().settled;
-    assert_eq!(
-        settled,
-        [(work, 2, Settlement::Ack)],
-        "it has no next queue"
-    );
+    assert_eq!(node.take_output().settled, [(work, 2, Settlement::Ack)]);
 }
 
 #[test]

@@ -32,9 +32,8 @@ pub(super) struct Node {
     pub(super) topology: Topology,
     last_queue: u32,
     draws: u128,
-    /// Decides whether a message may grow.
-    pub(super) has_room: fn(&Growth) -> bool,
-    pub(super) has_list_memory: bool,
+    /// Decides whether a message has room.
+    pub(super) has_room: fn(&Demand) -> bool,
     /// The mark of the next dead letters.
     may_be_duplicate: bool,
 }
@@ -70,7 +69,6 @@ impl Node {
             last_queue: 0,
             draws: 0,
             has_room: |_| true,
-            has_list_memory: true,
             may_be_duplicate: false,
         }
     }
@@ -164,8 +162,7 @@ impl Node {
         let mut world = RouterContext {
             topology: &self.topology,
             random: &mut random,
-            reserve: &mut self.has_room,
-            has_list_memory: &|_, _| self.has_list_memory,
+            admit: &mut self.has_room,
         };
         self.router.handle_shard_event(shard, event, &mut world);
     }

@@ -202,13 +202,6 @@ fn dead_letter_is_settled_after_the_last_confirm() {
         usize::from(SHARDS),
         "one publish per shard"
     );
-    let size = output.sent[0].message.size() as u64;
-    let published = node.router.take_published();
-    assert!(
-        (size..2 * size).contains(&published),
-        "it counts once: {published} for {size}"
-    );
-    assert_eq!(node.router.take_published(), 0);
     for (index, sent) in output.sent.iter().enumerate() {
         assert_eq!(node.router.in_flight_count(), 1);
         node.answer(sent, true);

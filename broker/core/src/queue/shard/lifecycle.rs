@@ -118,7 +118,7 @@ impl Shard {
         self.deleted_counters[queue.settings.kind as usize].add(&queue.activity.counters());
         self.sending.remove(&id);
         if let Some(features) = &queue.features {
-            self.budget.release(features.dead.budget_bytes());
+            self.dead_letter_credit.release(features.dead.credit_used());
             for request in features.flushes.requests() {
                 out.flushed.push((request, Flushed::Completely));
             }

@@ -26,10 +26,10 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::activity::{ActivityBaseline, QueueCounters};
+use super::activity::{ActivityBaseline, DeadLetterCounts, QueueCounters};
 use super::consumer::DeliveryRoom;
-use super::dead_letter_budget::DeadLetterBudget;
-use super::dispatch::{ActiveAlarms, MessageSource, QueueContext};
+use super::dead_letter_credit::DeadLetterCredit;
+use super::dispatch::{MessageSource, QueueContext};
 use super::event::ShardOutput;
 use super::head_timestamp::HeadTimestamp;
 use super::memory_use::MemoryUse;
@@ -64,7 +64,8 @@ pub struct Shard {
     loads: BTreeMap<QueueId, Location>,
     pub(super) outbox: Outbox,
     pub(super) message_cache: MessageCache,
-    pub(super) budget: DeadLetterBudget,
+    pub(super) dead_letter_credit: DeadLetterCredit,
+    pub(super) dead_letter_counts: DeadLetterCounts,
     /// Scratch buffer for the settlements of the queue being visited. Empty between calls.
     settlements: SettlementLog,
     /// See [`Self::outrun_queues`].
@@ -93,14 +94,12 @@ pub struct Shard {
     waiting_gets: Vec<WaitingGet>,
     /// When to retry `waiting_gets`.
     gets_due_ms: u64,
-    /// See [`Self::set_waiting_dead_letters`].
-    waiting_dead_letters: Option<usize>,
     /// See [`Self::set_key_memory`].
     key_memory: Option<u64>,
     /// See [`Self::set_claim_timeout`].
     claim_timeout: Option<u64>,
-    /// See [`Self::set_memory_alarm`] and [`Self::set_disk_alarm`].
-    alarms: ActiveAlarms,
+    /// See [`Self::set_memory_alarm`].
+    memory_alarm: bool,
     /// Duplicate detection for numbered publishes. Kept per [`BatchKind`], because batches of different kinds may
     /// overtake each other.
     pub(super) publishers: [Publishers; BatchKind::ALL.len()],
@@ -172,14 +171,7 @@ impl Shard {
 
     /// Returns the size in bytes of this shard's dead letters that have not reached their target queues.
     pub fn dead_letter_bytes(&self) -> u64 {
-        self.budget.bytes()
-    }
-
-    /// Limits how many expired messages may wait to be dead-lettered across all queues. They use more memory than ready
-    /// messages, and an alarm can't stop them because no client is involved. By default only the per-queue limit
-    /// applies.
-    pub fn set_waiting_dead_letters(&mut self, count: usize) {
-        self.waiting_dead_letters = Some(count);
+        self.dead_letter_credit.used()
     }
 
     /// Limits the memory for busy ordering keys across all queues, in bytes. A busy key costs many times as much as a
@@ -197,21 +189,16 @@ impl Shard {
     /// Tells the shard whether the memory alarm is on. During an alarm, ordered queues limit how many messages they
     /// park behind busy keys, and every call also clears the message cache, which only duplicates the log.
     pub fn set_memory_alarm(&mut self, is_on: bool) {
-        self.alarms.memory = is_on;
+        self.memory_alarm = is_on;
         if is_on {
             self.message_cache = MessageCache::default();
         }
     }
 
-    /// Tells the shard whether the disk alarm is on. During an alarm, the router may hold dead letters indefinitely.
-    pub fn set_disk_alarm(&mut self, is_on: bool) {
-        self.alarms.disk = is_on;
-    }
-
-    /// Resumes dead-lettering in queues that waited for the shared budget.
+    /// Resumes dead-lettering in queues that are waiting for credit.
     fn resume_dead_lettering(&mut self, shard_context: &mut ShardContext<'_>) {
-        while let Some(id) = self.budget.next_waiting() {
-            self.update(id, shard_context, |queue, _| queue.budget_available());
+        while let Some(id) = self.dead_letter_credit.next_turn() {
+            self.update(id, shard_context, |_, _| ());
         }
     }
 
@@ -235,9 +222,6 @@ impl Shard {
     ) -> Option<R> {
         let queue_count = self.queues.len();
         let queue = self.queues.get_mut(&id)?;
-        if let Some(features) = &mut queue.features {
-            features.dead.waiting_share = self.waiting_dead_letters.map(|all| all / queue_count);
-        }
         if ACTIVE {
             // Before `work`, because the sample baseline and the holding times need the old message counts.
             queue.prepare_activity(&mut self.used, self.now_ms);
@@ -249,20 +233,21 @@ impl Shard {
             now_ms: self.now_ms,
             started_ms: self.started_ms,
             claim_timeout: self.claim_timeout,
-            alarms: self.alarms,
+            memory_alarm: self.memory_alarm,
             source,
             out: shard_context.out,
             settlements: &mut self.settlements,
-            budget: &mut self.budget,
+            credit: &mut self.dead_letter_credit,
+            dead_letter_counts: &mut self.dead_letter_counts,
         };
         // The queue can't see the rest of the shard, so pass it the shared budgets before it delivers anything.
         queue.consumers.set_room(self.delivery_room);
         let other_key_entries = self.memory_use.key_entries - queue.memory_use.key_entries;
         let other_key_bytes = self.memory_use.key_bytes - queue.memory_use.key_bytes;
         if let Some(order) = queue.key_order() {
-            order.limit_entries(self.alarms.memory, other_key_entries, queue_count as u64);
+            order.limit_entries(self.memory_alarm, other_key_entries, queue_count as u64);
             if let Some(mut bytes) = self.key_memory {
-                if self.alarms.memory {
+                if self.memory_alarm {
                     bytes /= KEY_MEMORY_SHARE_DURING_ALARM;
                 }
                 // A new queue isn't included in the total yet.
@@ -310,8 +295,9 @@ impl Shard {
             queue.consumers.shrink();
         }
         // No input signals that memory is free, a repair is done or a flush has stalled, so poll.
-        let retry =
-            context.source.awaits_memory || context.source.awaits_repair || queue.is_flushing();
+        let retry = context.source.awaits_memory
+            || context.source.awaits_repair
+            || queue.polls_dead_letters();
         let could_deliver = queue.consumers.has_available() && queue.store.ready() > 0;
         let retry_at = match queue.key_order() {
             // Other queues may free keys, or the alarm may end.

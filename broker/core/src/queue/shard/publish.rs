@@ -122,13 +122,14 @@ impl Shard {
                         let out = &mut *shard_context.out;
                         let mut context = QueueContext {
                             claim_timeout: self.claim_timeout,
-                            alarms: self.alarms,
+                            memory_alarm: self.memory_alarm,
                             now_ms,
                             started_ms: self.started_ms,
                             source,
                             out,
                             settlements: &mut self.settlements,
-                            budget: &mut self.budget,
+                            credit: &mut self.dead_letter_credit,
+                            dead_letter_counts: &mut self.dead_letter_counts,
                         };
                         let arrival = Arrival {
                             publish,

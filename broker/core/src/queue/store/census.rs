@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 
 use super::chunk::{Chunk, LOGGED, PAGED};
 use super::{Amount, State, Store};
-use crate::queue::expiry::HELD_BY_ROUTER;
+use crate::queue::dead_letters::HELD_BY_ROUTER;
 
 /// The messages of a queue that are not simply ready, by state.
 #[derive(Debug, Default, PartialEq, Eq)]

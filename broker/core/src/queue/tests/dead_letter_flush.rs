@@ -36,8 +36,8 @@ fn with_rejected_message(settings: QueueSettings) -> World {
     world
 }
 
-/// Queues that have to dead-letter [`BURST`] messages, of which most are overdue, and that keep one more.
-fn with_overdue_messages() -> [World; 2] {
+/// Queues that have to dead-letter [`BURST`] messages, and that keep one more.
+fn with_burst() -> [World; 2] {
     let mut too_long = World::with(QueueSettings {
         max_length: Some(1),
         ..at_most_once()
@@ -45,7 +45,6 @@ fn with_overdue_messages() -> [World; 2] {
     too_long.publish_bodies(&["a"; BURST + 1]);
 
     let mut expired = World::with(at_most_once());
-    expired.shard.set_waiting_dead_letters(0);
     expired.publish_with(&[("a", with_expiration(10)); BURST]);
     expired.publish_bodies(&["b"]);
     expired.tick(NOW + 10);
@@ -86,9 +85,8 @@ fn flush_does_not_wait_for_later_dead_letters() {
 }
 
 #[test]
-fn flush_waits_for_overdue_messages() {
-    for mut world in with_overdue_messages() {
-        assert!(world.ready() > 1);
+fn flush_waits_for_a_burst() {
+    for mut world in with_burst() {
         world.handle(FLUSH);
         assert_eq!(route(&mut world), BURST);
         assert_eq!(world.flushed, COMPLETE);
@@ -118,14 +116,11 @@ fn flush_ends_with_its_queue() {
 }
 
 #[test]
-fn flush_waits_for_a_slow_router_until_the_disk_is_full() {
+fn flush_waits_for_a_slow_router() {
     let mut world = with_rejected_message(at_most_once());
     world.handle(FLUSH);
     world.tick(NOW + 2 * DEAD_LETTER_STALL_MILLIS);
     assert!(world.flushed.is_empty());
-    world.shard.set_disk_alarm(true);
-    world.tick(world.shard.next_deadline().expect("the flush has one"));
-    assert_eq!(world.flushed, INCOMPLETE);
 }
 
 #[test]
@@ -271,8 +266,8 @@ fn deletion_asks_for_a_flush_unless_it_fails_anyway() {
 }
 
 #[test]
-fn purge_dead_letters_overdue_messages() {
-    for mut world in with_overdue_messages() {
+fn purge_keeps_a_burst_of_dead_letters() {
+    for mut world in with_burst() {
         world.handle(PURGE);
         assert!(world.events.contains(&(PUBLISHER, Event::Purged(1))));
         assert_eq!(route(&mut world), BURST);
@@ -280,22 +275,9 @@ fn purge_dead_letters_overdue_messages() {
 }
 
 #[test]
-fn purge_during_an_alarm_deletes_overdue_messages_and_keeps_dead_letters() {
-    for set_alarm in [Shard::set_disk_alarm, Shard::set_memory_alarm] {
-        for mut world in with_overdue_messages() {
-            set_alarm(&mut world.shard, true);
-            let dead_letters = world.shard.totals().messages.dead_letters;
-            world.handle(PURGE);
-            assert_eq!(route(&mut world) as u64, dead_letters);
-        }
-    }
-}
-
-#[test]
-fn purge_deletes_dead_letters_that_a_full_disk_has_stalled() {
+fn purge_deletes_dead_letters_that_have_no_room() {
     let mut world = with_rejected_message(at_most_once());
-    world.shard.set_disk_alarm(true);
-    world.tick(NOW + DEAD_LETTER_STALL_MILLIS);
+    world.settle(&[0], Settlement::Return);
     world.handle(PURGE);
     assert_eq!(world.shard.totals().messages.dead_letters, 0);
 }

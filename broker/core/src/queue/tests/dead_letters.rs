@@ -1,9 +1,7 @@
 //! Dead letters that are in flight or wait.
 
 use super::*;
-use crate::limits::{
-    DEAD_LETTER_RETRY_MILLIS, DEAD_LETTERS_IN_FLIGHT, DEAD_LETTERS_WAITING, REFUSED_DEAD_LETTERS,
-};
+use crate::limits::{DEAD_LETTER_RETRY_MILLIS, DEAD_LETTERS_IN_FLIGHT, REFUSED_DEAD_LETTERS};
 
 pub(super) fn dead_lettering(settings: QueueSettings) -> QueueSettings {
     QueueSettings {
@@ -433,42 +431,36 @@ fn waiting_dead_letters_count_towards_max_length() {
 }
 
 #[test]
-fn too_many_expired_messages_block_the_queue() {
-    let alive = [(1, "alive".into(), false)];
-    for more in [0, 1] {
-        let mut world = World::with(dead_lettering(logged()));
-        for messages in
-            vec![("x", with_expiration(10)); DEAD_LETTERS_IN_FLIGHT + DEAD_LETTERS_WAITING + more]
-                .chunks(500)
-        {
-            world.publish_with(messages);
-        }
-        world.tick(NOW + 10);
-        let dead_letters = world.take_dead_letters();
-        assert_eq!(
-            (dead_letters.len(), world.ready()),
-            (DEAD_LETTERS_IN_FLIGHT, more as u64)
-        );
-        assert_eq!(
-            world.shard.next_deadline(),
-            None,
-            "blocked messages set no deadline"
-        );
-        world.publish_with(&[("alive", no_attributes())]);
-        assert_eq!(world.get_one().is_some(), more == 0);
-        world.subscribe(consumer(1), false, 0);
-        assert_eq!(
-            (world.take_deliveries(), world.ready()),
-            (vec![], 2 * more as u64)
-        );
-        world.settle_position(dead_letters[0].2, Settlement::Ack);
-        assert_eq!(
-            world.take_deliveries(),
-            alive[..more],
-            "the limit is no longer reached"
-        );
-        assert_eq!(world.ready(), 0);
+fn expired_backlog_does_not_block_the_queue() {
+    let mut world = World::with(dead_lettering(logged()));
+    for _ in 0..200 {
+        world.publish_with(&vec![("x", with_expiration(10)); 500]);
     }
+    world.publish_bodies(&["alive"]);
+    world.tick(NOW + 10);
+    assert_eq!(world.get_one().map(|(body, ..)| body), Some("alive".into()));
+}
+
+#[test]
+fn length_limit_is_exact_while_the_router_is_busy() {
+    let mut world = World::with(dead_lettering(QueueSettings {
+        max_length: Some(1),
+        ..logged()
+    }));
+    world.publish_bodies(&["x"; 2 * DEAD_LETTERS_IN_FLIGHT]);
+    assert_eq!(world.ready(), 1);
+}
+
+#[test]
+fn dead_letters_keep_their_order_after_a_lack_of_room() {
+    let mut world = World::with(dead_lettering(QueueSettings {
+        max_length: Some(0),
+        ..logged()
+    }));
+    world.publish_bodies(&["x"; 2 * DEAD_LETTERS_IN_FLIGHT]);
+    let first = return_all_dead_letters(&mut world);
+    world.tick(NOW + DEAD_LETTER_RETRY_MILLIS);
+    assert_eq!(return_all_dead_letters(&mut world), first);
 }
 
 #[test]
@@ -556,16 +548,4 @@ fn rejected_publishes_do_not_count_towards_max_length() {
     world.take_confirms();
     world.publish_bodies(&["a", "b"]);
     assert_eq!(world.take_confirms(), [(false, 1, 1), (true, 2, 1)]);
-}
-
-#[test]
-fn expired_messages_beyond_the_share_of_their_queue_stay_in_it() {
-    let mut world = World::with(QueueSettings {
-        dead_lettering: DeadLettering::AtLeastOnce,
-        ..quorum()
-    });
-    world.shard.set_waiting_dead_letters(100);
-    world.publish_with(&vec![("x", with_expiration(10)); 1_000]);
-    world.tick(NOW + 10);
-    assert_eq!(world.ready(), 900 - DEAD_LETTERS_IN_FLIGHT as u64);
 }

@@ -359,9 +359,6 @@ impl Model {
                 self.which(|message| message.state == State::Ready && message.time_ms <= Some(now));
             due.sort_by_key(|at| self.messages[*at].time_ms);
             for at in due {
-                if !self.has_room() {
-                    break;
-                }
                 self.dead_letter(at, DeadLetterReason::DelayElapsed);
             }
             return;
@@ -379,7 +376,6 @@ impl Model {
         self.expire(true);
         while self.settings.overflow == Overflow::DropHead
             && self.would_be_too_long(0, 0)
-            && self.has_room()
             && let Some(head) = self.heads().last()
         {
             self.dead_letter(*head, DeadLetterReason::MaxLength);
@@ -387,18 +383,7 @@ impl Model {
         self.expire(true);
     }
 
-    /// Dead-letters the messages beyond the length limits, although too many dead letters are on their way.
-    pub(crate) fn dead_letter_overdue(&mut self) {
-        while self.settings.overflow == Overflow::DropHead
-            && self.would_be_too_long(0, 0)
-            && let Some(head) = self.heads().last()
-        {
-            self.dead_letter(*head, DeadLetterReason::MaxLength);
-            self.expire(true);
-        }
-    }
-
-    /// Retries returned dead letters after the waiting ones, or drops them without a dead-letter
+    /// Retries returned dead letters and sends waiting ones, or drops them without a dead-letter
     /// exchange.
     fn forward_waiting(&mut self) {
         let due = |model: &Self, time: u64| time <= model.now || !model.forwards();
@@ -408,6 +393,9 @@ impl Model {
         }) {
             self.turns += 1;
             self.messages[at].state = State::Waiting(self.turns, reason);
+            if self.settings.dead_lettering != DeadLettering::AtLeastOnce {
+                self.dead_letter(at, reason);
+            }
         }
         while self.has_room()
             && let Some((at, reason)) = self.first_in_turn(|_, state| match state {
@@ -571,7 +559,6 @@ impl Model {
                 _ => None,
             });
         let heads = match self.settings.kind {
-            QueueKind::Delayed if !self.has_room() => Vec::new(),
             QueueKind::Delayed => self.which(|message| message.state == State::Ready),
             _ => self.heads(),
         };

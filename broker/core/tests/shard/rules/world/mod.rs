@@ -575,9 +575,6 @@ impl World {
         });
         let purges_dead_letters = has_dead_letters && model.returned_at.is_some_and(is_recent)
             || model.settings.dead_lettering == DeadLettering::AtLeastOnce;
-        if !purges_dead_letters && model.settings.dead_lettering == DeadLettering::AtMostOnce {
-            model.dead_letter_overdue();
-        }
         let is_purged = |message: &Message| match message.state {
             State::Ready | State::Returning(_) => true,
             State::Leaving(_) | State::Retrying(..) | State::Waiting(..) => purges_dead_letters,

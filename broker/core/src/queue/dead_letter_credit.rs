@@ -1,8 +1,11 @@
-//! Memory budget of a shard for dead letters in flight, shared by its queues.
+//! The credit, in bytes, that a shard's queues share for dead letters in flight.
+//!
+//! It bounds the memory of messages that have been read from the log but not yet routed. When it runs out, the queues
+//! that need more take turns.
 
-use alloc::collections::VecDeque;
+use alloc::collections::BTreeSet;
+use core::ops::Bound;
 
-use super::activity::DeadLetterCounts;
 use crate::command::Message;
 use crate::identity::QueueId;
 use crate::limits::DEAD_LETTERS_IN_FLIGHT_BYTES;
@@ -10,58 +13,61 @@ use crate::limits::DEAD_LETTERS_IN_FLIGHT_BYTES;
 /// Estimated memory of a dead letter besides its message.
 const OVERHEAD_BYTES: u64 = 512;
 
-/// The budget and the queues that wait for it.
+/// The credit in use, and the queues that are waiting for more.
 #[derive(Debug, Default)]
-pub(super) struct DeadLetterBudget {
-    bytes: u64,
-    /// Queues that found the budget exhausted, in order and without duplicates.
-    waiting: VecDeque<QueueId>,
-    /// The queue that may use the budget although others wait.
+pub(super) struct DeadLetterCredit {
+    used: u64,
+    waiting: BTreeSet<QueueId>,
+    /// The queue that may send although others are waiting.
     turn: Option<QueueId>,
-    pub(super) dead_letters: DeadLetterCounts,
+    /// Where the round-robin search continues.
+    cursor: Option<QueueId>,
 }
 
-impl DeadLetterBudget {
-    /// Returns true if `queue` may send one more message. The message that exhausts the budget is
-    /// the last one. Queues that wait have precedence.
-    pub(super) fn has_room_for(&self, queue: QueueId) -> bool {
-        self.has_room() && (self.waiting.is_empty() || self.turn == Some(queue))
+impl DeadLetterCredit {
+    /// Returns the bytes in flight.
+    pub(super) fn used(&self) -> u64 {
+        self.used
     }
 
-    /// Returns the bytes of the messages in flight.
-    pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+    fn is_available(&self) -> bool {
+        self.used < DEAD_LETTERS_IN_FLIGHT_BYTES
     }
 
-    fn has_room(&self) -> bool {
-        self.bytes < DEAD_LETTERS_IN_FLIGHT_BYTES
+    /// Returns true if `queue` may send one more message of any size. Otherwise it gets a [turn](Self::next_turn) later.
+    pub(super) fn request(&mut self, queue: QueueId) -> bool {
+        let is_granted =
+            self.is_available() && (self.waiting.is_empty() || self.turn == Some(queue));
+        if !is_granted {
+            self.waiting.insert(queue);
+        }
+        is_granted
     }
 
-    /// Reserves budget for a message and returns the bytes to release later.
-    pub(super) fn reserve(&mut self, message: &Message) -> u64 {
+    /// Takes the credit for a message, and returns the bytes to release later.
+    pub(super) fn take(&mut self, message: &Message) -> u64 {
         let bytes = OVERHEAD_BYTES + message.size() as u64;
-        self.bytes += bytes;
+        self.used += bytes;
         bytes
     }
 
-    /// Releases budget. The caller then serves the queues of [`Self::next_waiting`].
+    /// Releases credit. The shard then serves the waiting queues with [`Self::next_turn`].
     pub(super) fn release(&mut self, bytes: u64) {
-        self.bytes -= bytes;
+        self.used -= bytes;
     }
 
-    /// Adds a queue to the waiting ones.
-    pub(super) fn push_waiting(&mut self, queue: QueueId) {
-        self.waiting.push_back(queue);
-    }
-
-    /// Returns the next waiting queue if the budget is not exhausted. It has precedence until the
-    /// next call.
-    pub(super) fn next_waiting(&mut self) -> Option<QueueId> {
-        self.turn = if self.has_room() {
-            self.waiting.pop_front()
-        } else {
-            None
-        };
+    /// Gives the turn to the next waiting queue, if there is credit.
+    pub(super) fn next_turn(&mut self) -> Option<QueueId> {
+        self.turn = None;
+        if !self.is_available() {
+            return None;
+        }
+        let start = self.cursor.map_or(Bound::Unbounded, Bound::Excluded);
+        let mut after_cursor = self.waiting.range((start, Bound::Unbounded));
+        let next = *after_cursor.next().or_else(|| self.waiting.first())?;
+        self.waiting.remove(&next);
+        self.cursor = Some(next);
+        self.turn = Some(next);
         self.turn
     }
 }
@@ -85,10 +91,10 @@ mod tests {
 
     const QUEUES: u32 = 5;
     const MESSAGES: usize = 20;
-    /// Size of a body; six bodies exhaust the budget.
+    /// Size of a body; six bodies exhaust the credit.
     const BODY_BYTES: usize = 400 << 10;
 
-    /// Queues whose messages expire after 10 ms. Each of them alone exceeds the budget.
+    /// Queues whose messages expire after 10 ms. Each of them alone exceeds the credit.
     fn world() -> World {
         let ttl = QueueSettings {
             message_ttl: Some(10),
@@ -141,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn queues_share_the_budget_in_turn() {
+    fn queues_share_the_credit_in_turn() {
         let mut world = world();
         world.tick(NOW + 10);
         let mut out = take_dead_letters(&mut world);
@@ -149,12 +155,12 @@ mod tests {
         assert_eq!(
             out.len(),
             most,
-            "the message that exhausts the budget is the last"
+            "the message that exhausts the credit is the last"
         );
         assert_eq!(
             world.shard.next_deadline(),
             None,
-            "no deadline while the budget is exhausted"
+            "no deadline while the credit is exhausted"
         );
         let mut all = out.len();
         let mut seen = vec![];
@@ -269,37 +275,22 @@ mod tests {
 
     #[test]
     fn waiting_queues_are_served_before_new_ones() {
-        let mut budget = DeadLetterBudget {
-            bytes: DEAD_LETTERS_IN_FLIGHT_BYTES,
-            ..DeadLetterBudget::default()
+        let mut credit = DeadLetterCredit {
+            used: DEAD_LETTERS_IN_FLIGHT_BYTES,
+            ..DeadLetterCredit::default()
         };
-        assert_eq!(
-            (budget.next_waiting(), budget.has_room_for(QUEUE)),
-            (None, false),
-            "the budget is exhausted"
-        );
-        budget.push_waiting(QueueId(7));
-        budget.push_waiting(QueueId(8));
-        budget.release(1);
-        assert!(
-            !budget.has_room_for(QUEUE) && !budget.has_room_for(QueueId(7)),
-            "a waiting queue must be served first"
-        );
-        for turn in [QueueId(7), QueueId(8)] {
-            assert_eq!(budget.next_waiting(), Some(turn));
-            assert!(budget.has_room_for(turn));
-            // No queue waits behind the last one.
-            assert_eq!(budget.has_room_for(QUEUE), turn == QueueId(8));
-        }
-        assert_eq!(
-            (budget.next_waiting(), budget.has_room_for(QUEUE)),
-            (None, true),
-            "no queue waits"
-        );
+        assert!(!credit.request(QueueId(7)) && !credit.request(QueueId(8)));
+        assert_eq!(credit.next_turn(), None);
+        credit.release(1);
+        assert_eq!(credit.next_turn(), Some(QueueId(7)));
+        assert!(credit.request(QueueId(7)) && !credit.request(QueueId(1)));
+        let rest: Vec<_> = core::iter::from_fn(|| credit.next_turn()).collect();
+        assert_eq!(rest, [QueueId(8), QueueId(1)]);
+        assert!(credit.request(QueueId(2)));
     }
 
     #[test]
-    fn deleted_queue_frees_its_share_of_the_budget() {
+    fn deleted_queue_frees_its_share_of_the_credit() {
         let mut world = world();
         world.tick(NOW + 10);
         let out = take_dead_letters(&mut world);
