@@ -24,12 +24,13 @@ demo: ## Watch workers scale from zero and a job survive a failover; LOCAL=1 ski
 test: ## Run the unit tests, the simulations and the tests with real brokers; needs only Rust and a C compiler
 	RUST_TEST_THREADS=$$((4 * $$(nproc))) cargo test --no-fail-fast
 
-lint: ## Check formatting, links, licences, module order, clippy and rustdoc
+lint: ## Check formatting, links, licences, dependencies, clippy and rustdoc
 	cargo fmt --all --check
 	$(TOOL) biome check --error-on-warnings --config-path .config/biome-ui.json broker/management/src/ui
 	@$(MAKE) --no-print-directory docs
 	$(TOOL) cargo-deny --log-level error check bans licenses sources
-	$(RUN) imports
+	@echo "The operator, the CLI and the sidecar must not contain the server:"
+	! cargo tree --edges normal -p warren-operator -p warren-cli -p warren-sidecar | grep -E 'warren-(model|storage) '
 	cargo clippy --workspace --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
 

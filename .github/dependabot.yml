@@ -6,7 +6,7 @@ updates:
     directories:
       - /
       - /broker/amqp/fuzz
-      - /broker/core/fuzz
+      - /broker/fuzz
       - /broker/storage/fuzz
     schedule:
       interval: weekly

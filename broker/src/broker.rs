@@ -6,12 +6,12 @@ use tracing::{info, warn};
 use warren_backup::parameters::{Parameters, age_of_restore};
 use warren_backup::standby::Standby;
 use warren_backup::{Backup, start_archiver};
+use warren_cluster::MustRestart;
 use warren_config::{Config, Sources};
 use warren_definitions::read_definitions;
 use warren_management::Admin;
-use warren_node::amqp_server::Admission;
-use warren_node::cluster::MustRestart;
 use warren_node::lifecycle::{Node, Startup};
+use warren_server::Admission;
 
 /// A broker that serves clients.
 pub(crate) struct Broker {

@@ -5,8 +5,6 @@
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
-//!
 //! | modules | contain |
 //! | --- | --- |
 //! | `commands` | the command line, with the commands that start a node or open its files |

@@ -9,8 +9,6 @@
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
-//!
 //! | modules | contain |
 //! | --- | --- |
 //! | [`run`] | the process: flags, health endpoints, and starting the controllers |

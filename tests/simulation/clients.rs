@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use warren_core::limits::COPIED_MESSAGE_BYTES;
-use warren_core::queue::{
+use warren_model::{ConnectionId, ConsumerKey, QueueId};
+use warren_queue::{
     Delivery, Event, GotMessage, PositionRange, PublishBatch, Receipt, Settlement, ShardInput,
     Subscription,
 };
-use warren_core::{ConnectionId, ConsumerKey, QueueId};
+use warren_session::limits::COPIED_MESSAGE_BYTES;
 use warren_storage::Random;
 
 use crate::leader::{Leader, ShardResult};

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use warren_core::ShardId;
-use warren_core::command::{PendingLinks, place_compaction};
-use warren_core::queue::{
+use warren_model::ShardId;
+use warren_model::command::{PendingLinks, place_compaction};
+use warren_queue::{
     CompactionLimits, CompactionPlanner, RunLimits, Shard, ShardInput, ShardOutput, Snapshot,
 };
 use warren_replication::{Member, RecordId, SharedMember};
@@ -44,7 +44,7 @@ enum Mark {
     Settled(Acknowledged),
 }
 
-/// A message to a shard. See `broker/node/src/node_log/log.rs`.
+/// A message to a shard. See `broker/node/engine/src/node_log/log.rs`.
 enum ShardSignal {
     /// One of the shard's entries is committed, or a compaction record.
     Committed(AppendedRecord),
@@ -480,7 +480,7 @@ impl Leader {
         written
     }
 
-    /// Empties `segments` and gathers scattered messages, as `broker/node/src/node_log/compactor.rs` does.
+    /// Empties `segments` and gathers scattered messages, as `broker/node/engine/src/node_log/compactor.rs` does.
     fn compact(&mut self, segments: BTreeSet<u32>, pending: &PendingCheckpoint) {
         if !pending.may_compact {
             return;

@@ -1,8 +1,8 @@
 //! Messages whose contents follow from their number and length, so that each byte can be checked.
 
 use bytes::Bytes;
-use warren_core::command::{Attributes, PublishHead, SharedMessage, add_checksum};
-use warren_core::{Message, QueueId};
+use warren_model::command::{Attributes, PublishHead, SharedMessage, add_checksum};
+use warren_model::{Message, QueueId};
 use warren_storage::Random;
 
 /// A message's number. The upper half is the publisher, the lower half counts that publisher's

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use warren_core::command::{MovedMessage, encode_compaction};
-use warren_core::queue::{
-    CompactionPlan, Event, LiveRecord, QueueKind, QueueSettings, Shard, ShardInput, ShardOutput,
-    Snapshot, live_bytes,
+use warren_model::command::{MovedMessage, encode_compaction};
+use warren_model::{ConnectionId, Location, Message, Place, QueueId};
+use warren_queue::{
+    BodyReader, CompactionPlan, Event, LiveRecord, QueueKind, QueueSettings, Shard, ShardInput,
+    ShardOutput, Snapshot, live_bytes,
 };
-use warren_core::{BodyReader, ConnectionId, Location, Message, Place, QueueId};
 use warren_replication::{MEMBERS_SHARD, RecordId};
 use warren_storage::segment::file_name;
 use warren_storage::{
@@ -79,7 +79,7 @@ pub(crate) fn empty_shards() -> Shards {
         .collect()
 }
 
-/// Applies a part of the log, as `broker/node/src/node_log/log.rs` and `broker/node/src/node_log/recovery.rs` do.
+/// Applies a part of the log, as `broker/node/engine/src/node_log/log.rs` and `broker/node/engine/src/node_log/recovery.rs` do.
 pub(crate) fn replay(found: Recovered, shards: &mut Shards) {
     match found {
         Recovered::Snapshot(snapshot) if snapshot.shard == MEMBERS_SHARD => {}
@@ -161,7 +161,7 @@ pub(crate) fn after_new_term(snapshot: &[u8]) -> Vec<u8> {
     encoded
 }
 
-/// Completes a shard's replay, as `broker/node/src/node_log/recovery.rs` does.
+/// Completes a shard's replay, as `broker/node/engine/src/node_log/recovery.rs` does.
 pub(crate) fn begin_term(id: u16, shard: &mut Shard, bodies: &mut LogBodies) {
     shard.become_leader();
     for (queue, _) in QUEUES.into_iter().filter(|(_, shard)| *shard == id) {

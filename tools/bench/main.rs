@@ -2,8 +2,6 @@
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
-//!
 //! | modules | contain |
 //! | --- | --- |
 //! | `run`, `plot` | the runs of the scenarios; the chart of a report |

@@ -12,8 +12,6 @@
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
-//!
 //! | modules | contain |
 //! | --- | --- |
 //! | `kubernetes`, `local` | the whole story on Kubernetes; only the failover, with local processes |

@@ -12,8 +12,6 @@
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
-//!
 //! | modules | contain |
 //! | --- | --- |
 //! | `programs`, `chart`, `krew`, `sbom` | one kind of file each |

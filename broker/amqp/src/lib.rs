@@ -17,8 +17,6 @@
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
-//!
 //! | modules | contain |
 //! | --- | --- |
 //! | [`publish`], [`delivery`] | fast paths for decoding a whole publish and encoding a whole delivery |

@@ -16,12 +16,12 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 use warren_config::BackupConfig;
-use warren_node::alarms::memory_limit::process_memory_limit;
+use warren_engine::node_log::backup_needs::Kept;
 use warren_node::lifecycle::Handles;
-use warren_node::node_log::backup_needs::Kept;
 use warren_platform::random::random;
 use warren_platform::wall_clock::{rfc3339, wall_clock_ms};
 use warren_replication::{Member, SharedMember};
+use warren_resources::alarms::memory_limit::process_memory_limit;
 use warren_storage::{FileDisk, ReadError, RecoveryFiles, Retention};
 
 use crate::bucket::Bucket;

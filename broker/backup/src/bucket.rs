@@ -9,8 +9,8 @@ use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{Error, GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
 use tokio::sync::Notify;
-use warren_node::alarms::memory_limit::process_memory_limit;
 use warren_platform::random::random;
+use warren_resources::alarms::memory_limit::process_memory_limit;
 
 use crate::http::ObjectLimit;
 use crate::location::Location;

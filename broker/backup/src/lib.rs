@@ -28,8 +28,6 @@
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
-//!
 //! | modules | contain |
 //! | --- | --- |
 //! | `archiver`, `standby` | the upload thread; restoring at startup and following a backup until promotion |

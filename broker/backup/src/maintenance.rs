@@ -7,8 +7,8 @@ use anyhow::{Context, anyhow};
 use futures::{StreamExt, TryStreamExt};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
-use warren_node::observability::problems::ProblemKind;
 use warren_platform::wall_clock::wall_clock_ms;
+use warren_telemetry::problems::ProblemKind;
 
 use crate::bucket::{Bucket, CORRUPT, MANIFESTS, PARTS, VERIFIED, numbered};
 use crate::catalog::{Catalog, RestorePlan};

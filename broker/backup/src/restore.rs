@@ -23,14 +23,14 @@ use serde::{Deserialize, Serialize};
 use tokio::task::block_in_place;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
+use warren_cluster::found_with_log;
 use warren_contract::backup::Takeover;
-use warren_node::alarms::memory_limit::process_memory_limit;
-use warren_node::cluster::found_with_log;
+use warren_engine::node_log::data_directory;
 use warren_node::lifecycle::raise_file_limit;
-use warren_node::node_log::data_directory;
 use warren_platform::blocking;
 use warren_platform::random::random;
 use warren_platform::wall_clock::rfc3339;
+use warren_resources::alarms::memory_limit::process_memory_limit;
 use warren_storage::segment::file_name;
 use warren_storage::{Disk, FileDisk, Files, ReadOnlyDirectory, change_owner, checkpoint};
 

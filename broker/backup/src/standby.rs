@@ -33,12 +33,12 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use warren_config::{Config, RestoreConfig};
 use warren_contract::backup::Takeover;
+use warren_engine::node_log::data_directory;
+use warren_net::http::server;
 use warren_node::metrics_server::{TEXT, page_response};
-use warren_node::network::http::server;
-use warren_node::node_log::data_directory;
-use warren_node::observability::metrics::Metrics;
-use warren_node::observability::problems::ProblemKind;
 use warren_platform::wall_clock::rfc3339;
+use warren_telemetry::metrics::Metrics;
+use warren_telemetry::problems::ProblemKind;
 
 use crate::bucket::Bucket;
 use crate::catalog::RestorePlan;
@@ -846,7 +846,8 @@ async fn progress(standby: extract::State<Arc<Standby>>) -> String {
 }
 
 async fn metrics(standby: extract::State<Arc<Standby>>) -> Response {
-    page_response(standby.metrics.render(0, 0).map(Into::into))
+    let page = prometheus::TextEncoder::new().encode_to_string(&standby.metrics.gather(0, 0));
+    page_response(page.map(Into::into))
 }
 
 #[cfg(test)]

@@ -11,13 +11,13 @@ use tokio::time::{MissedTickBehavior, interval};
 use tracing::{info, warn};
 use warren_config::BackupConfig;
 use warren_contract::backup::{BackupState, BackupStatus};
-use warren_node::consensus::Consensus;
+use warren_engine::consensus::Consensus;
+use warren_engine::node_log::backup_needs::{BackupNeeds, Kept};
 use warren_node::lifecycle::Handles;
-use warren_node::node_log::backup_needs::{BackupNeeds, Kept};
-use warren_node::observability::metrics::Metrics;
-use warren_node::observability::problems::ProblemKind;
 use warren_platform::wall_clock::{rfc3339, wall_clock_ms};
 use warren_replication::{Member, SharedMember};
+use warren_telemetry::metrics::Metrics;
+use warren_telemetry::problems::ProblemKind;
 
 use crate::disk_loss::NO_TOKEN;
 use crate::manifest::{CORRUPT_RECORDS, Manifest, RecoveryPoint, cluster_name};

@@ -5,8 +5,8 @@ use std::pin::pin;
 
 use anyhow::Context;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
-use warren_node::observability::metrics::BackupMetrics;
 use warren_storage::{FileDisk, Position, RecoveryFiles, Retention};
+use warren_telemetry::metrics::BackupMetrics;
 
 use crate::bucket::Bucket;
 use crate::manifest::{

@@ -3,10 +3,10 @@
 use anyhow::{Context, bail, ensure};
 use serde::Serialize;
 use warren_config::LimitsConfig;
-use warren_core::Location as LogLocation;
-use warren_core::command::Message;
-use warren_node::node_log::log::{position, replay_files};
-use warren_node::node_log::recovery::RecoveredState;
+use warren_engine::node_log::log::{position, replay_files};
+use warren_engine::node_log::recovery::RecoveredState;
+use warren_model::Location as LogLocation;
+use warren_model::command::Message;
 use warren_platform::blocking;
 use warren_platform::wall_clock::rfc3339;
 use warren_storage::{Disk, LogReader};

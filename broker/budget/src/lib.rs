@@ -26,8 +26,6 @@
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
-//!
 //! | modules | purpose |
 //! | --- | --- |
 //! | `budget`, `eviction` | what still fits; whom to disconnect |

@@ -9,8 +9,6 @@
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
-//!
 //! | modules | contain |
 //! | --- | --- |
 //! | `rabbitmq`, `kubectl` | `rabbitmqctl`, `rabbitmqadmin` and RabbitMQ's other tools; the kubectl plugin |

@@ -36,23 +36,25 @@ pub(crate) fn is_segment_len(bytes: u32) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use warren_core::limits as core_limits;
     use warren_storage::Options;
 
     use super::*;
 
     #[test]
     fn limits_are_those_of_the_state_machines() {
-        assert_eq!(MESSAGE_BYTES, core_limits::MESSAGE_BYTES);
-        assert_eq!(MESSAGE_BYTES_MAX, core_limits::MESSAGE_BYTES_MAX);
-        assert_eq!(FRAME_MAX, core_limits::FRAME_MAX);
-        assert_eq!(FRAME_MIN, core_limits::FRAME_MIN);
-        assert_eq!(CHANNEL_MAX, core_limits::CHANNEL_MAX);
-        assert_eq!(HEARTBEAT_SECS, core_limits::HEARTBEAT_SECS);
-        assert_eq!(CLAIM_TIMEOUT_MILLIS, core_limits::CLAIM_TIMEOUT_MILLIS);
+        assert_eq!(MESSAGE_BYTES, warren_queue::limits::MESSAGE_BYTES);
+        assert_eq!(MESSAGE_BYTES_MAX, warren_session::limits::MESSAGE_BYTES_MAX);
+        assert_eq!(FRAME_MAX, warren_session::limits::FRAME_MAX);
+        assert_eq!(FRAME_MIN, warren_session::limits::FRAME_MIN);
+        assert_eq!(CHANNEL_MAX, warren_session::limits::CHANNEL_MAX);
+        assert_eq!(HEARTBEAT_SECS, warren_session::limits::HEARTBEAT_SECS);
+        assert_eq!(
+            CLAIM_TIMEOUT_MILLIS,
+            warren_queue::limits::CLAIM_TIMEOUT_MILLIS
+        );
         assert_eq!(
             CONSUMER_TIMEOUT_MILLIS,
-            core_limits::CONSUMER_TIMEOUT_MILLIS
+            warren_topology::limits::CONSUMER_TIMEOUT_MILLIS
         );
     }
 

@@ -25,8 +25,6 @@
 //!
 //! # Modules
 //!
-//! Each module imports only from the rows below it.
-//!
 //! | modules | contents |
 //! | --- | --- |
 //! | `node` | the [`Node`] state machine |

@@ -9,8 +9,6 @@
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
-//!
 //! | modules | contain |
 //! | --- | --- |
 //! | `backup`, `drains`, `history`, `members`, `memory`, `migration`, `queue_restore`, `queues`, `scaling`, `session`, `statistics`, `topology` | the requests and responses of `/api/warren` |

@@ -45,12 +45,10 @@ pub fn quarantine_queue(source: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use warren_core::topology;
-
     use super::*;
 
     #[test]
     fn names_are_those_of_the_topology() {
-        assert_eq!(VHOST_LIMITS, topology::VhostLimits::NAMES);
+        assert_eq!(VHOST_LIMITS, warren_topology::VhostLimits::NAMES);
     }
 }

@@ -7,12 +7,12 @@ use arc_swap::ArcSwap;
 use tokio::sync::oneshot::Receiver;
 use tokio::sync::oneshot::error::RecvError;
 use warren_amqp::ReplyCode;
-use warren_core::session::MetadataRequest;
-use warren_core::topology::{Action, Administration, Identity, Request, Topology};
-use warren_core::{ConnectionId, Exception};
-use warren_node::authentication::Authenticator;
-use warren_node::limits::METADATA_REQUESTS_AT_ONCE;
-use warren_node::mailbox::metadata::{MetadataHandle, MetadataResult};
+use warren_auth::Authenticator;
+use warren_engine::limits::METADATA_REQUESTS_AT_ONCE;
+use warren_engine::mailbox::metadata::{MetadataHandle, MetadataResult};
+use warren_model::{ConnectionId, Exception};
+use warren_session::MetadataRequest;
+use warren_topology::{Action, Administration, Identity, Request, Topology};
 
 use crate::requests::RESERVED_PREFIX;
 use crate::{Definition, Definitions, Missing, Skipped, policies, unnamed_limits};
@@ -303,7 +303,7 @@ impl Definition {
             self.request.action,
             Action::BindQueue(_) | Action::BindExchange(_)
         );
-        if refusal.is_inequivalent_declaration() {
+        if warren_topology::is_inequivalent_declaration(refusal) {
             let reason = format!("{text}; to replace what exists, delete it and import again");
             return self.skipped(reason, false);
         }

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::bail;
-use warren_core::limits::TopologyLimits;
-use warren_core::topology::{Action, DEFAULT_VHOST, Request, Topology};
-use warren_node::authentication::GUEST;
+use warren_auth::GUEST;
+use warren_topology::limits::TopologyLimits;
+use warren_topology::{Action, DEFAULT_VHOST, Request, Topology};
 
 use crate::apply::report_once;
 use crate::files::{DefinitionsFileError, load};

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use serde_json::json;
 use tracing::warn;
+use warren_auth::{GUEST, check_default_user_files};
 use warren_config::{Config, FirstUser, StoredUser};
-use warren_core::topology::{Administration, DEFAULT_VHOST};
-use warren_node::authentication::{GUEST, check_default_user_files};
-use warren_node::observability::problems::Problems;
+use warren_telemetry::problems::Problems;
+use warren_topology::{Administration, DEFAULT_VHOST};
 
 use crate::definitions_file;
 use crate::{Definitions, Importer};

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tracing::{info, warn};
 use warren_config::{Config, FirstUser};
-use warren_core::topology::{Administration, DEFAULT_VHOST, Topology};
-use warren_node::observability::problems::{ProblemKind, Problems};
+use warren_telemetry::problems::{ProblemKind, Problems};
+use warren_topology::{Administration, DEFAULT_VHOST, Topology};
 
 use crate::{DIGEST_PARAMETER, Definitions, FileVersion, Importer, Skipped, UnusableRestriction};
 

@@ -2,7 +2,7 @@
 
 use serde::de::Error;
 use serde_json::{Map, Value as Json};
-use warren_core::topology::DEFAULT_VHOST;
+use warren_topology::DEFAULT_VHOST;
 
 /// In a single-vhost export, the key naming the exported virtual host.
 const ORIGINAL_VHOST: &str = "original_vhost_name";

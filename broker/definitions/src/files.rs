@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
-use warren_node::alarms::memory_limit::process_memory_limit;
+use warren_resources::alarms::memory_limit::process_memory_limit;
 
 use crate::limits::{DEFINITIONS_BYTES, DEFINITIONS_MEMORY};
 use crate::{Definitions, DefinitionsError, FileVersion, read};

@@ -4,8 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use warren_core::Secret;
-use warren_core::topology::Request;
+use warren_model::Secret;
+use warren_topology::Request;
 
 /// A parsed definitions document.
 #[derive(Debug, Default)]

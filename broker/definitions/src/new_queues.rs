@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use warren_core::topology::{Action, Request, Topology};
+use warren_topology::{Action, Request, Topology};
 
 use crate::Definitions;
 
@@ -53,7 +53,7 @@ mod tests {
     use std::num::NonZeroU16;
 
     use serde_json::json;
-    use warren_core::limits::TopologyLimits;
+    use warren_topology::limits::TopologyLimits;
 
     use super::*;
     use crate::read;

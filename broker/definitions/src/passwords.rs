@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use warren_core::topology::{HashingAlgorithm, PasswordHash};
+use warren_topology::{HashingAlgorithm, PasswordHash};
 
 /// Decodes a password hash.
 ///

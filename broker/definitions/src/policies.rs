@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use warren_core::ConnectionId;
-use warren_core::topology::{Action, Administration, Identity, PolicyDeclaration, Request};
+use warren_model::ConnectionId;
+use warren_topology::{Action, Administration, Identity, PolicyDeclaration, Request};
 
 use crate::Definition;
 

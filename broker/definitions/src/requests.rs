@@ -7,14 +7,14 @@ use serde_json::{Map, Value as Json};
 use warren_contract::names::{
     BACKUP_DIVERGED, BACKUP_LOSS, DEMOTED, RECENT_DROPS, RESTORED, SHOVELS_STOPPED,
 };
-use warren_core::topology::{
+use warren_json::arguments::table;
+use warren_json::fields;
+use warren_model::{ConnectionId, Secret};
+use warren_topology::{
     Action, Administration, ApplyTo, Bind, ExchangeDeclaration, Identity, PasswordHash,
     PolicyDeclaration, QueueDeclaration, Request, SecretJson, UserLimits, VhostLimits,
     is_ignored_policy_key, policy_key_applies,
 };
-use warren_core::{ConnectionId, Secret};
-use warren_json::arguments::table;
-use warren_json::fields;
 use warren_transfer::shovel;
 
 use crate::document::Document;

@@ -6,8 +6,8 @@
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
-use warren_core::limits::TopologyLimits;
-use warren_core::topology::{Action, Administration, DEFAULT_VHOST, Pattern, Request, Topology};
+use warren_topology::limits::TopologyLimits;
+use warren_topology::{Action, Administration, DEFAULT_VHOST, Pattern, Request, Topology};
 
 use crate::{Definition, Definitions, Skipped};
 

@@ -3,8 +3,8 @@
 use std::num::NonZeroU16;
 
 use warren_amqp::{Table, Value};
-use warren_core::limits::TopologyLimits;
-use warren_core::topology::{Action, Identity, OpenConnections, Topology};
+use warren_topology::limits::TopologyLimits;
+use warren_topology::{Action, Identity, OpenConnections, Topology};
 
 use super::*;
 use crate::limits::DEFINITIONS_BYTES;

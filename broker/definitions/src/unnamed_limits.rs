@@ -3,7 +3,7 @@
 //! Administrators block a user or virtual host by setting `max-connections` to 0, and reloading definitions on restart
 //! must not lift that block.
 
-use warren_core::topology::{Action, Administration, Request, Topology, VhostLimits};
+use warren_topology::{Action, Administration, Request, Topology, VhostLimits};
 
 /// Fills in every limit other than the `named` ones with its current value.
 pub(crate) fn keep_unnamed(request: &mut Request, named: &[String], topology: &Topology) {

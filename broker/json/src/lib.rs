@@ -5,8 +5,6 @@
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
-//!
 //! | modules | contain |
 //! | --- | --- |
 //! | `arguments`, `tables`, `typed_fields` | JSON to field tables; field tables to JSON; the same with AMQP types preserved |

@@ -4,12 +4,12 @@
 //! Age and rates only help to explain a backlog, because parked queues, streams and long jobs are normal.
 
 use warren_contract::queues::{Diagnosis, Verdict};
-use warren_core::queue::{
+use warren_engine::statistics::QueueReport;
+use warren_engine::statistics::queue_history::QueuePoint;
+use warren_queue::{
     Contents, DeadLetterReason, DeadLettering, KeyStatistics, Overflow, QueueKind, QueueSettings,
     Redeliveries,
 };
-use warren_node::statistics::QueueReport;
-use warren_node::statistics::queue_history::QueuePoint;
 
 /// How long a fact counts after it happened, in milliseconds. Kubernetes waits up to five minutes before it restarts a
 /// crashing consumer.

@@ -13,11 +13,11 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use warren_config::ManagementConfig;
 use warren_json::size::parsed_bytes;
-use warren_node::network::http::server::ClientAddress;
-use warren_node::observability::audit_log;
-use warren_node::throttling::permits::KeyedPermits;
-use warren_node::throttling::rate_limiter::{KeyedRateLimiter, Rate};
+use warren_net::http::server::ClientAddress;
 use warren_platform::blocking;
+use warren_resources::throttling::permits::KeyedPermits;
+use warren_resources::throttling::rate_limiter::{KeyedRateLimiter, Rate};
+use warren_telemetry::audit_log;
 
 use crate::caller::Caller;
 use crate::handles::ApiHandles;

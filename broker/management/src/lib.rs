@@ -13,8 +13,6 @@
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
-//!
 //! | modules | contain |
 //! | --- | --- |
 //! | `startup` | wiring the API, shovels and migration to a node |

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use serde_json::{Map, Value as Json};
-use warren_core::topology::Pattern;
+use warren_topology::Pattern;
 
 use crate::limits::{COLUMNS, PAGE_ITEMS};
 use crate::query::Query;

@@ -11,8 +11,8 @@ use serde_json::Value as Json;
 use tokio::time::{Instant, sleep};
 use warren_budget::{Charge, Class};
 use warren_json::size::rendered_bytes;
-use warren_node::alarms::Alarms;
-use warren_node::limits::MEMORY_INTERVAL;
+use warren_resources::alarms::Alarms;
+use warren_resources::limits::MEMORY_INTERVAL;
 
 use crate::limits::{
     REQUEST_MEMORY_SHARE, REQUEST_OWN_BYTES, REQUEST_QUEUE_TIMEOUT, RESPONSE_MEMORY_INTERVAL,

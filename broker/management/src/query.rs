@@ -1,6 +1,6 @@
 //! Query string parameters.
 
-use warren_node::network::http::query_pairs;
+use warren_net::http::query_pairs;
 
 /// The decoded query parameters of a request.
 #[derive(Debug, Default)]

@@ -7,14 +7,12 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value as Json};
 use tokio::sync::Semaphore;
-use warren_core::session::{MetadataAnswer, MetadataRequest};
-use warren_core::topology::{
-    Action, Administration, Outcome, PasswordHash, Request, Topology, Vhost,
-};
-use warren_core::{ConnectionId, Secret};
 use warren_json::fields;
-use warren_node::throttling::permits::{KeyedPermit, KeyedPermits};
+use warren_model::{ConnectionId, Secret};
 use warren_replication::NodeId;
+use warren_resources::throttling::permits::{KeyedPermit, KeyedPermits};
+use warren_session::{MetadataAnswer, MetadataRequest};
+use warren_topology::{Action, Administration, Outcome, PasswordHash, Request, Topology, Vhost};
 
 use crate::caller::Caller;
 use crate::handles::ApiHandles;

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use tokio::time::timeout;
 use warren_definitions::limits::{DEFINITIONS_BYTES, DEFINITIONS_MEMORY};
-use warren_node::alarms::Alarms;
-use warren_node::throttling::permits::{KeyedPermit, KeyedPermits};
+use warren_resources::alarms::Alarms;
+use warren_resources::throttling::permits::{KeyedPermit, KeyedPermits};
 
 use crate::limits::{
     BODIES_AT_ONCE, BODY_BYTES, BODY_TIMEOUT, DEFINITIONS_AT_ONCE, SMALL_BODY_BYTES,

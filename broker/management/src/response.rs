@@ -14,10 +14,10 @@ use hyper::body::Body as _;
 use serde_json::{Value as Json, json};
 use tokio::time::timeout;
 use warren_amqp::ReplyCode;
-use warren_core::Exception;
 use warren_definitions::DefinitionsError;
-use warren_node::network::http::server::EndlessResponse;
-use warren_node::throttling::permits::{KeyedPermit, KeyedPermits};
+use warren_model::Exception;
+use warren_net::http::server::EndlessResponse;
+use warren_resources::throttling::permits::{KeyedPermit, KeyedPermits};
 use warren_transfer::amqp_client::ClientError;
 
 use crate::limits::REQUEST_QUEUE_TIMEOUT;

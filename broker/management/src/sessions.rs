@@ -18,7 +18,7 @@ use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use warren_core::Secret;
+use warren_model::Secret;
 use warren_platform::random::random;
 
 use crate::limits::{

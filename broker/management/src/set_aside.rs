@@ -4,9 +4,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use serde_json::Value;
-use warren_core::command::{Command, EntryError, EntryHeader, decode_command, decode_compaction};
-use warren_core::{Message, Place, ShardId};
-use warren_node::node_log::log::location;
+use warren_engine::node_log::log::location;
+use warren_model::command::{Command, EntryError, EntryHeader, decode_command, decode_compaction};
+use warren_model::{Message, Place, ShardId};
 use warren_storage::{Files, Kind, OpenError, Recovered, Tag, read_set_aside};
 use warren_transfer::message;
 

@@ -10,7 +10,7 @@ use warren_config::{Config, ManagementConfig};
 use warren_definitions::{Definitions, Importer};
 use warren_migration::{Migration, MigrationHandles};
 use warren_node::lifecycle::{Handles, Node};
-use warren_node::throttling::permits::KeyedPermits;
+use warren_resources::throttling::permits::KeyedPermits;
 use warren_transfer::shovel::{ShovelHandles, Shovels};
 
 use crate::handles::ApiHandles;

@@ -3,16 +3,16 @@
 use serde_json::{Map, Value as Json, json};
 use warren_amqp::Table;
 use warren_contract::node;
-use warren_core::queue::{Contents, QueueCounters, QueueSample};
-use warren_core::session::{ChannelCounters, SessionStatistics};
-use warren_json::tables::{of_table, of_value};
-use warren_node::amqp_server::HoldReason;
-use warren_node::connections::info::{ConnectionInfo, MeterReading};
-use warren_node::statistics::exchange::ExchangeCounters;
-use warren_node::statistics::{
+use warren_engine::connections::info::{ConnectionInfo, MeterReading};
+use warren_engine::statistics::exchange::ExchangeCounters;
+use warren_engine::statistics::{
     ChannelReport, ConnectionReport, ConsumerReport, ExchangeReport, QueueReport, Rates,
 };
+use warren_json::tables::{of_table, of_value};
 use warren_platform::wall_clock;
+use warren_queue::{Contents, QueueCounters, QueueSample};
+use warren_server::HoldReason;
+use warren_session::{ChannelCounters, SessionStatistics};
 
 /// The fields of a JSON object.
 pub(crate) type Fields = Map<String, Json>;
@@ -232,7 +232,7 @@ pub(crate) fn connection(report: &ConnectionReport, rates: &Rates) -> Fields {
         .as_ref()
         .map_or("starting", |session| session.state.name());
     out.insert("state".to_owned(), state.into());
-    let hold_reason = facts.hold_reason().map(HoldReason::name);
+    let hold_reason = HoldReason::of(facts).map(HoldReason::name);
     out.insert("hold_reason".to_owned(), hold_reason.into());
     if let Some(session) = session {
         let properties = of_table(&session.client_properties);

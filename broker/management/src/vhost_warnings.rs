@@ -1,10 +1,10 @@
 //! Per-vhost warnings: conditions that make applications fail or lose messages even though the node is healthy.
 
 use serde::Serialize;
-use warren_core::limits::SUBSCRIBER_ROUTING_COST;
-use warren_core::topology::Vhost;
-use warren_node::overload::dropped_messages::RECENT_DROP_MINUTES;
-use warren_node::statistics::QueueNames;
+use warren_engine::overload::dropped_messages::RECENT_DROP_MINUTES;
+use warren_engine::statistics::QueueNames;
+use warren_topology::Vhost;
+use warren_topology::limits::SUBSCRIBER_ROUTING_COST;
 
 use crate::handles::ApiHandles;
 

@@ -11,9 +11,9 @@ use tracing::info;
 use warren_contract::migration::{
     Phase, Plan, QueueState, SourceSettings, Status, Step, StepRequest,
 };
-use warren_node::mailbox::stopping::Stopping;
-use warren_node::observability::problems::ProblemKind;
+use warren_engine::mailbox::stopping::Stopping;
 use warren_platform::random::random;
+use warren_telemetry::problems::ProblemKind;
 use warren_transfer::limits::SHOVEL_FAILURE_TIME;
 
 use crate::address::SourceAddress;

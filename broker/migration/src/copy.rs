@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use warren_core::topology::{Action, Administration, Topology, VhostLimits};
+use warren_topology::{Action, Administration, Topology, VhostLimits};
 
 use crate::difference::{Binding, Difference};
 use crate::run::Run;

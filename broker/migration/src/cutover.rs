@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, bail};
 use serde::Deserialize;
 use warren_contract::migration::{Phase, QueueStatus, Step};
-use warren_core::topology::Vhost;
+use warren_topology::Vhost;
 
 use crate::backlog::{Backlog, Entry};
 use crate::links::SEE_GUIDE;

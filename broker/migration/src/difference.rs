@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::Value as Json;
-use warren_core::topology::{
+use warren_json::tables::of_table;
+use warren_topology::{
     Bind, Destination, ExchangeRecord, Policy, QUARANTINE_PREFIX, QueueRecord, Topology, Vhost,
 };
-use warren_json::tables::of_table;
 
 /// The objects of a virtual host that another topology lacks, or has with other settings.
 #[derive(Default)]

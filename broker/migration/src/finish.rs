@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use tokio::time::{Instant, sleep};
 use warren_contract::migration::Phase;
-use warren_core::topology::{Administration, Vhost};
+use warren_topology::{Administration, Vhost};
 use warren_transfer::shovel::{self, Definition};
 
 use crate::links::SEE_GUIDE;

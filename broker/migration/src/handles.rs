@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use warren_backup::parameters::Parameters;
-use warren_core::topology::Topology;
 use warren_definitions::Importer;
-use warren_node::alarms::Alarms;
-use warren_node::amqp_server::AmqpServer;
-use warren_node::connections::Connections;
-use warren_node::observability::problems::Problems;
-use warren_node::overload::vhost_quotas::VhostQuotas;
-use warren_node::statistics::Statistics;
+use warren_engine::connections::Connections;
+use warren_engine::overload::vhost_quotas::VhostQuotas;
+use warren_engine::statistics::Statistics;
+use warren_resources::alarms::Alarms;
+use warren_server::AmqpServer;
+use warren_telemetry::problems::Problems;
+use warren_topology::Topology;
 
 /// The name under which the migration appears in this broker's audit log and connection list.
 pub(crate) const MIGRATION_USER: &str = "warren-migration";

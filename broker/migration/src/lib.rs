@@ -13,8 +13,6 @@
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
-//!
 //! | modules | contain |
 //! | --- | --- |
 //! | `coordinator` | request handling and the loop of passes |

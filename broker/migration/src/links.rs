@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value as Json;
-use warren_core::topology::{ApplyTo, Vhost};
+use warren_topology::{ApplyTo, Vhost};
 use warren_transfer::shovel::BrokerUri;
 
 use crate::names::label;

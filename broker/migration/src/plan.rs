@@ -7,8 +7,8 @@ use axum::http::StatusCode;
 use serde::Deserialize;
 use warren_amqp::ReplyCode;
 use warren_contract::migration::{CopiedUser, Plan, VhostSummary};
-use warren_core::queue::QueueKind;
-use warren_core::topology::{ExchangeKind, Vhost, VhostLimits, VhostRecord};
+use warren_queue::QueueKind;
+use warren_topology::{ExchangeKind, Vhost, VhostLimits, VhostRecord};
 use warren_transfer::amqp_client::ClientError;
 use warren_transfer::shovel::open_remote;
 

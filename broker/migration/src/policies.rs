@@ -9,7 +9,7 @@ use std::sync::Arc;
 use anyhow::Result;
 use serde::{Deserialize, Deserializer};
 use warren_amqp::Value;
-use warren_core::topology::{EffectivePolicy, Policy, Vhost, policy_key_applies};
+use warren_topology::{EffectivePolicy, Policy, Vhost, policy_key_applies};
 
 use crate::names::label;
 use crate::snapshot::Snapshot;

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use warren_contract::migration::{QueueState, QueueStatus, SourceSettings, Step};
-use warren_node::connections::ConnectionCommand;
+use warren_engine::connections::ConnectionCommand;
 
 use crate::plan::Survey;
 use crate::run::Run;

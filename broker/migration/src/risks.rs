@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use warren_amqp::{RabbitMqVersion, Table, Value};
 use warren_contract::migration::{Risk, RiskFinding};
-use warren_core::queue::{QueueKind, QueueSettings};
-use warren_core::topology::{ExchangeKind, QueueRecord, Topology};
+use warren_queue::{QueueKind, QueueSettings};
+use warren_topology::{ExchangeKind, QueueRecord, Topology};
 use warren_transfer::capacity::{Capacity, DropRule};
 
 use crate::links::SEE_GUIDE;

@@ -9,13 +9,11 @@ use serde_json::json;
 use tokio::time::Instant;
 use tracing::info;
 use warren_contract::migration::SourceSettings;
-use warren_core::queue::{Contents, DeleteConditions, QueueFilter};
-use warren_core::session::MetadataRequest;
-use warren_core::topology::{
-    Action, Administration, Identity, QueueRecord, Request, Topology, Vhost,
-};
-use warren_core::{ConnectionId, Exception, QueueId};
 use warren_definitions::Definitions;
+use warren_model::{ConnectionId, Exception, QueueId};
+use warren_queue::{Contents, DeleteConditions, QueueFilter};
+use warren_session::MetadataRequest;
+use warren_topology::{Action, Administration, Identity, QueueRecord, Request, Topology, Vhost};
 
 use crate::address::SourceAddress;
 use crate::handles::{MIGRATION_USER, MigrationHandles};

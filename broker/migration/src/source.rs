@@ -16,16 +16,15 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value as Json;
 use warren_budget::{Budget, Charge, Class};
-use warren_core::topology::QueueRecord;
 use warren_definitions::limits::DEFINITIONS_BYTES;
-use warren_node::alarms::Alarms;
 use warren_platform::https_client::{HttpsClient, HttpsError, PlainHttp};
+use warren_resources::alarms::Alarms;
+use warren_topology::QueueRecord;
 use warren_transfer::amqp_client::PRODUCT;
-
-use crate::limits::{MIGRATION_ENTRY_BYTES, MIGRATION_RESPONSE_SHARE};
 use warren_transfer::shovel::Server;
 
 use crate::address::SourceAddress;
+use crate::limits::{MIGRATION_ENTRY_BYTES, MIGRATION_RESPONSE_SHARE};
 use crate::state::{Permissions, State};
 
 /// Request timeout. RabbitMQ is slow to list many queues.

@@ -8,11 +8,9 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 use warren_contract::migration::{DEFAULT_MAX_PAUSE_SECONDS, Phase, Risk, Serving, Status};
-use warren_core::topology::{
-    MigrationRecord, MigrationStage, QUARANTINE_PREFIX, SecretJson, Topology,
-};
 use warren_platform::random::random;
 use warren_platform::wall_clock::wall_clock_ms;
+use warren_topology::{MigrationRecord, MigrationStage, QUARANTINE_PREFIX, SecretJson, Topology};
 
 use crate::address::SourceAddress;
 use crate::limits::MIGRATION_NOTES;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use serde::Deserialize;
 use warren_contract::migration::Role;
-use warren_core::topology::{MigrationStage, Topology, Vhost};
+use warren_topology::{MigrationStage, Topology, Vhost};
 
 use crate::names::{label, list};
 use crate::run::Run;

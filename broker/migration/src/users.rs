@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::Result;
-use warren_core::topology::{
+use warren_auth::GUEST;
+use warren_topology::{
     Action, Administration, PermissionsRecord, TopicPermissionsRecord, Topology,
 };
-use warren_node::authentication::GUEST;
 
 use crate::names::{label, list, names};
 use crate::run::Run;

@@ -1,7 +1,7 @@
 //! The name of the cluster, which administrators can change.
 
 use warren_contract::node;
-use warren_core::topology::Topology;
+use warren_topology::Topology;
 
 /// The global parameter with the cluster's name.
 pub const CLUSTER_NAME: &str = "cluster_name";

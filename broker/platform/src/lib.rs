@@ -6,8 +6,6 @@
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
-//!
 //! | modules | purpose |
 //! | --- | --- |
 //! | `https_client`, `socket` | outgoing HTTP requests; stream I/O with buffers shared between connections |

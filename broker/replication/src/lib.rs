@@ -20,8 +20,6 @@
 //!
 //! # Modules
 //!
-//! Each module imports only from the rows below it.
-//!
 //! | modules | contents |
 //! | --- | --- |
 //! | `record_sender` | the leader's end of a replication link |

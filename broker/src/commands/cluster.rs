@@ -11,7 +11,7 @@ use warren_cli::data_directory::DataDirectory;
 use warren_cli::error::{CONFLICT, CommandError, NOT_REACHABLE, TIMEOUT};
 use warren_cli::output::{Format, OutputFlags, table};
 use warren_cli::stdout;
-use warren_node::cluster::{NodeAnswer, NodeRequest, recover_cluster};
+use warren_cluster::{NodeAnswer, NodeRequest, recover_cluster};
 
 const RECOVER_EXAMPLES: &str = "\
 Use this command only if a majority of the cluster's nodes are permanently lost, so that the rest cannot elect a leader. \

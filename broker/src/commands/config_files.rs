@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::SystemTime;
 
+use warren_auth::check_secret_file;
 use warren_config::{Config, InvalidSettings, TlsConfig};
-use warren_node::authentication::check_secret_file;
-use warren_node::network::tls;
+use warren_net::tls;
 use warren_platform::https_client::check_authorities;
 
 /// Reads the files that settings name: certificates, keys, CAs, credentials and definitions. Adds those that cannot be read or

@@ -3,8 +3,8 @@
 use std::io::Read;
 
 use anyhow::Context;
+use warren_auth::password_hash;
 use warren_cli::stdout;
-use warren_node::authentication::password_hash;
 
 pub(super) const EXAMPLES: &str =
     "Example:\n  warren hash-password < password.txt\n\nA newline after the password is ignored.";

@@ -10,12 +10,12 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::timeout;
 use tracing::{error, info, warn};
 use warren_cli::error::{CONFLICT, CommandError};
+use warren_cluster::{HasOtherNodes, MustRecover, MustRestart, RECOVER_VARIABLE};
 use warren_config::{Config, DEFAULTS_VARIABLE, Settings, Sources};
 use warren_definitions::check_definitions;
-use warren_node::alarms::memory_limit::{configure_memory_limit, process_memory_limit};
-use warren_node::cluster::{HasOtherNodes, MustRecover, MustRestart, RECOVER_VARIABLE};
-use warren_node::consensus::proof::proof_variable;
+use warren_engine::consensus::proof::proof_variable;
 use warren_platform::logging;
+use warren_resources::alarms::memory_limit::{configure_memory_limit, process_memory_limit};
 
 use super::settings::SettingsFlags;
 use super::volumes;

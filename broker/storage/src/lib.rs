@@ -24,8 +24,6 @@
 //!
 //! # Modules
 //!
-//! The modules are layered: each imports only from the rows below it.
-//!
 //! | modules | purpose |
 //! | --- | --- |
 //! | [`writer`], [`set_aside`] | the log thread and its bounded queue; quarantining records before they are removed |

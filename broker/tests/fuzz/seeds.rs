@@ -6,12 +6,12 @@ use warren_amqp::{
     BasicProperties, Frame, Table, TableBuilder, ToServer, Value, basic, channel, confirm,
     decode_frame, queue, tx,
 };
-use warren_core::command::{
+use warren_model::command::{
     Attributes, EntryHeader, MovedMessage, PublishHead, PublishNumber, Reference,
     encode_compaction, encode_create, encode_refuse,
 };
-use warren_core::queue::Shard;
-use warren_core::{Location, QueueId};
+use warren_model::{Location, QueueId};
+use warren_queue::Shard;
 
 use crate::session::STATES;
 

@@ -4,7 +4,7 @@
 //! The first byte of an input selects the state. `WARREN_FUZZ_STATE` selects one state for all
 //! inputs. The rest is a list of pieces: a frame, or bytes without a frame.
 
-#[path = "../../core/tests/session/broker.rs"]
+#[path = "../../core/session/tests/session/broker.rs"]
 mod broker;
 
 use std::sync::LazyLock;
@@ -14,7 +14,7 @@ use warren_amqp::{
     Frame, Table, TableBuilder, ToClient, ToServer, Value, basic, channel, confirm, connection,
     decode_frame, exchange, queue, tx,
 };
-use warren_core::limits::TopologyLimits;
+use warren_topology::limits::TopologyLimits;
 
 use broker::{Broker, NO_ARGUMENTS, consume, declare};
 

@@ -1,9 +1,9 @@
 //! Checks the recovery of a shard with any bytes: a snapshot, an entry and a compaction record. The
 //! shard never panics, and a restored snapshot encodes to the same state.
 
-use warren_core::command::{EntryHeader, encode_create};
-use warren_core::queue::Shard;
-use warren_core::{Location, Message, QueueId};
+use warren_model::command::{EntryHeader, encode_create};
+use warren_model::{Location, Message, QueueId};
+use warren_queue::Shard;
 
 /// Replays `bytes` as an entry and as a compaction record, and restores them as a snapshot.
 pub(crate) fn check(bytes: &[u8]) {

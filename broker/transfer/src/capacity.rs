@@ -3,7 +3,7 @@
 //! A confirm doesn't mean that a queue keeps a message: it may expire on arrival, or push an older one out. A transfer
 //! deletes the original once it has the confirm, so it has to ask first.
 
-use warren_core::queue::{Amount, Overflow, QueueKind, QueueSettings, QueueStatistics};
+use warren_queue::{Amount, Overflow, QueueKind, QueueSettings, QueueStatistics};
 
 /// A setting that makes a queue drop or divert messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

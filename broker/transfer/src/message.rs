@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use warren_amqp::{
     BasicProperties, Header, Table, TableBuilder, ToClient, ToServer, Value, basic, content,
 };
-use warren_core::session::REDELIVERED_HEADER;
+use warren_session::REDELIVERED_HEADER;
 
 use crate::amqp_client::{AmqpClient, CHANNEL, ClientError, ReceivedFrame};
 
@@ -49,7 +49,7 @@ impl Message {
     }
 
     /// Copies everything but the body from a message in the log.
-    pub fn head_of(stored: &warren_core::Message) -> Self {
+    pub fn head_of(stored: &warren_model::Message) -> Self {
         Self {
             exchange: stored.exchange().to_owned(),
             routing_key: stored.routing_key().to_vec(),

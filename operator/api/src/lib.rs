@@ -9,8 +9,6 @@
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
-//!
 //! | modules | contain |
 //! | --- | --- |
 //! | `tenant_object` | what Queue and QueueAccess have in common |

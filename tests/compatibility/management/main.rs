@@ -5,8 +5,6 @@
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
-//!
 //! | modules | contain |
 //! | --- | --- |
 //! | `amqpstorm`, `rabbit_hole`, `rabbitmqadmin`, `telegraf` | one tool each |

@@ -5,14 +5,15 @@ use std::num::NonZeroU16;
 
 use bytes::Bytes;
 use warren_amqp::ReplyCode;
-use warren_core::limits::TopologyLimits;
-use warren_core::queue::{Shard, ShardInput, ShardOutput};
-use warren_core::session::{
-    AuthenticatedUser, MetadataAnswer, MetadataRequest, Session, SessionContext, SessionOutput,
+use warren_model::{ConnectionId, Instant, Location, Message, ShardId};
+use warren_queue::{BodyReader, Shard, ShardInput, ShardOutput};
+use warren_session::{
+    AuthenticatedUser, MetadataAnswer, MetadataRequest, Session, SessionContext, SessionOptions,
+    SessionOutput,
 };
-use warren_core::topology::{Identity, Topology};
-use warren_core::{BodyReader, ConnectionId, Instant, Location, Message, ShardId};
 use warren_storage::Random;
+use warren_topology::limits::TopologyLimits;
+use warren_topology::{Identity, Topology};
 
 /// Entries with the index of their shard, each in a segment of its own.
 #[derive(Default)]
@@ -65,7 +66,7 @@ impl Broker {
         self.connections += 1;
         let id = ConnectionId(self.connections);
         let link = Link {
-            session: Session::new(id, Instant(self.now)),
+            session: Session::new(id, Instant(self.now), SessionOptions::default()),
             output: SessionOutput::default(),
             unread: Vec::new(),
         };

@@ -10,7 +10,7 @@ mod pod;
 mod transactions;
 
 use warren_amqp::TableBuilder;
-use warren_core::limits::CLAIM_TIMEOUT_MILLIS;
+use warren_queue::limits::CLAIM_TIMEOUT_MILLIS;
 use warren_storage::Random;
 
 use crate::seeds::{Coverage, run_all, seeds};

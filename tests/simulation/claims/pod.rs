@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use warren_core::ConnectionId;
+use warren_model::ConnectionId;
 use warren_sidecar_protocol::{Connection, Output, SendQueue, Settings};
 
 use super::application::Application;

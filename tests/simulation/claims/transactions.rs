@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use warren_amqp::{ToServer, basic, tx};
-use warren_core::ConnectionId;
+use warren_model::ConnectionId;
 use warren_storage::Random;
 
 use super::application::{Application, Delivery, QUEUE, Source};

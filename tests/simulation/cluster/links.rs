@@ -17,14 +17,14 @@ use crate::consensus::Consensus;
 /// Time between two attempts to copy records.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The sending end. See `broker/node/src/cluster/sender.rs`.
+/// The sending end. See `broker/node/cluster/src/sender.rs`.
 pub(super) enum Sender {
     Records(Box<RecordSender<FaultyDisk, Consensus>>),
     /// The members are absent when all files are sent. The other node then closes the connection.
     Files(VecDeque<LogFile<FaultyDisk>>, Option<Membership>),
 }
 
-/// The receiving end. See `broker/node/src/cluster/follower.rs`.
+/// The receiving end. See `broker/node/cluster/src/follower.rs`.
 pub(super) struct Link {
     leader: NodeId,
     term: u64,
@@ -41,7 +41,7 @@ struct Installation {
 }
 
 impl Process {
-    /// Handles the request of another node. See `broker/node/src/cluster/listener.rs`.
+    /// Handles the request of another node. See `broker/node/cluster/src/listener.rs`.
     pub(super) fn accept(&mut self, connection: u64, request: Frame, env: &mut Environment<'_>) {
         let Some((reader, retention)) = self.log().map(|log| (log.reader(), log.retention()))
         else {
@@ -214,7 +214,7 @@ impl Process {
         }
     }
 
-    /// Asks the leader for its state if this node may have to copy the whole log. See `broker/node/src/cluster/follower.rs`.
+    /// Asks the leader for its state if this node may have to copy the whole log. See `broker/node/cluster/src/follower.rs`.
     fn decide_to_copy(&mut self, env: &mut Environment<'_>) {
         let Some(connection) = self.status_request else {
             if self.needs_files || self.consensus.read(Member::progress).is_full {
@@ -246,7 +246,7 @@ impl Process {
     }
 
     /// Continues the installation of a checkpoint. Returns `None` when it has ended. See
-    /// `broker/node/src/cluster/copies.rs`.
+    /// `broker/node/cluster/src/copies.rs`.
     fn install(
         &mut self,
         mut installation: Installation,

@@ -29,7 +29,7 @@ pub(super) struct Endpoint {
     pub(super) process: u64,
 }
 
-/// A part of a connection's data. See `broker/node/src/cluster/wire.rs`.
+/// A part of a connection's data. See `broker/node/cluster/src/wire.rs`.
 #[derive(Debug)]
 pub(super) enum Frame {
     Message(NodeId, Message),

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
-use warren_core::limits::MESSAGE_CACHE_BYTES;
+use warren_queue::limits::MESSAGE_CACHE_BYTES;
 use warren_testkit::{Broker, Cluster, Connection, DataDirectory, HANG, to_queue, wait_until};
 
 /// A small segment, so that a repair is quick. It still contains all messages.

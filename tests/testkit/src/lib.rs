@@ -8,8 +8,6 @@
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
-//!
 //! | modules | contain |
 //! | --- | --- |
 //! | [`applications`], [`tutorial`] | applications with stock clients, in pods or on this machine; a reader of the tutorials |

@@ -2,8 +2,6 @@
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
-//!
 //! | modules | contain |
 //! | --- | --- |
 //! | `conda`, `lease` | tools from conda-forge; leases on clusters and temporary directories |

@@ -7,8 +7,6 @@
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
-//!
 //! | modules | contain |
 //! | --- | --- |
 //! | `release` | the images of broker and operator, built from this checkout |

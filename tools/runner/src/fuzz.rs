@@ -16,8 +16,8 @@ const SECONDS: u32 = 60;
 /// Fuzz targets: directory of the package, name, and maximum length of inputs in bytes.
 const TARGETS: [(&str, &str, u32); 4] = [
     ("broker/amqp", "decoder", 16_384),
-    ("broker/core", "session", 4_096),
-    ("broker/core", "snapshot", 4_096),
+    ("broker", "session", 4_096),
+    ("broker", "snapshot", 4_096),
     ("broker/storage", "recovery", 65_536),
 ];
 

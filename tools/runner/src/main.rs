@@ -6,8 +6,6 @@
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
-//!
 //! | modules | contain |
 //! | --- | --- |
 //! | `nextest`, `fuzz`, `mistakes` | the subcommands |

@@ -38,11 +38,14 @@ edition.workspace = true
 [dependencies]
 bytes.workspace = true
 warren-amqp.workspace = true
-warren-core.workspace = true
+warren-model.workspace = true
+warren-queue.workspace = true
 warren-replication.workspace = true
+warren-session.workspace = true
 warren-sidecar-protocol.workspace = true
 warren-storage.workspace = true
 warren-testkit = { package = "warren-host", path = "../tools/host" }
+warren-topology.workspace = true
 
 [[test]]
 name = "simulation"

@@ -5,13 +5,13 @@
 use alloc::vec::Vec;
 
 /// Returns `bit` if the condition is true, otherwise 0.
-pub(crate) const fn bit_if(bit: u8, condition: bool) -> u8 {
+pub const fn bit_if(bit: u8, condition: bool) -> u8 {
     if condition { bit } else { 0 }
 }
 
 /// Appends a varint.
 #[inline]
-pub(crate) fn put_varint(mut value: u64, out: &mut Vec<u8>) {
+pub fn put_varint(mut value: u64, out: &mut Vec<u8>) {
     while value >= 0x80 {
         out.push((value as u8 & 0x7f) | 0x80);
         value >>= 7;
@@ -21,7 +21,7 @@ pub(crate) fn put_varint(mut value: u64, out: &mut Vec<u8>) {
 
 /// Decodes a varint and advances `bytes`. Returns `None` if the bytes end early or the value
 /// exceeds 64 bits.
-pub(crate) fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
+pub fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut value = 0_u64;
     for shift in (0..64).step_by(7) {
         let (byte, rest) = bytes.split_first()?;
@@ -36,19 +36,19 @@ pub(crate) fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
 }
 
 /// Appends a zigzag-encoded varint.
-pub(crate) fn put_signed(value: i64, out: &mut Vec<u8>) {
+pub fn put_signed(value: i64, out: &mut Vec<u8>) {
     put_varint(((value << 1) ^ (value >> 63)) as u64, out);
 }
 
 /// Decodes a number that [`put_signed`] encoded.
-pub(crate) fn take_signed(bytes: &mut &[u8]) -> Option<i64> {
+pub fn take_signed(bytes: &mut &[u8]) -> Option<i64> {
     let value = take_varint(bytes)?;
     Some((value >> 1) as i64 ^ -((value & 1) as i64))
 }
 
 /// Appends a non-zero `difference` and flags its presence by setting `bit` in `out[mark]`. Writes
 /// nothing for 0.
-pub(crate) fn put_marked(difference: i64, bit: u8, mark: usize, out: &mut Vec<u8>) {
+pub fn put_marked(difference: i64, bit: u8, mark: usize, out: &mut Vec<u8>) {
     if difference != 0 {
         out[mark] |= bit;
         put_signed(difference, out);
@@ -56,7 +56,7 @@ pub(crate) fn put_marked(difference: i64, bit: u8, mark: usize, out: &mut Vec<u8
 }
 
 /// Decodes a difference that [`put_marked`] encoded. Returns 0 if `mark` does not contain `bit`.
-pub(crate) fn take_marked(bit: u8, mark: u8, bytes: &mut &[u8]) -> Option<i64> {
+pub fn take_marked(bit: u8, mark: u8, bytes: &mut &[u8]) -> Option<i64> {
     if mark & bit == 0 {
         return Some(0);
     }

@@ -12,7 +12,7 @@ const FIXED_LEN: usize = 12;
 
 /// Applies `changes` to a content header payload. An invalid header is returned unchanged, since
 /// sessions have already rejected those.
-pub(crate) fn with_changes(payload: &[u8], changes: &PropertyChanges<'_>) -> Vec<u8> {
+pub fn with_changes(payload: &[u8], changes: &PropertyChanges<'_>) -> Vec<u8> {
     let mut out = Vec::with_capacity(payload.len() + changes.with.as_bytes().len() + 4);
     let change = Header::decode(payload).and_then(|header| {
         out.extend_from_slice(&payload[..FIXED_LEN]);
@@ -27,7 +27,7 @@ pub(crate) fn with_changes(payload: &[u8], changes: &PropertyChanges<'_>) -> Vec
 
 /// Returns the content header payload to send with a delivery. Adds `x-delivery-count` after failed
 /// deliveries, as RabbitMQ's quorum queues do, and `x-stream-offset` for stream messages.
-pub(crate) fn for_delivery(payload: &[u8], delivery_count: u32, offset: Option<u64>) -> Vec<u8> {
+pub fn for_delivery(payload: &[u8], delivery_count: u32, offset: Option<u64>) -> Vec<u8> {
     let with = TableBuilder::build(|table| {
         if delivery_count > 0 {
             table.put("x-delivery-count", i64::from(delivery_count));

@@ -9,7 +9,7 @@ impl ConnectionId {
     pub const NODE: Self = Self(0);
 
     /// Placeholder that holds the messages of failed connections until their consumers resume.
-    pub(crate) const FAILED: Self = Self(u64::MAX);
+    pub const FAILED: Self = Self(u64::MAX);
 }
 
 /// The secret that a reconnecting client presents to resume a consumer and get its unacknowledged
@@ -19,7 +19,7 @@ pub struct ClaimToken(pub u64);
 
 impl ClaimToken {
     /// Encodes "no token" in snapshots and in the reply to a refused resume.
-    pub(crate) const NONE: Self = Self(0);
+    pub const NONE: Self = Self(0);
 }
 
 /// Identifies a queue on this node. Ids of logged queues are never reused. Ids of transient queues

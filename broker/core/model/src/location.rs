@@ -46,12 +46,12 @@ impl Location {
     }
 
     /// End offset in the segment.
-    pub(crate) fn end(self) -> u64 {
+    pub fn end(self) -> u64 {
         u64::from(self.offset) + u64::from(self.len)
     }
 
     /// Returns the offset of `other` within this range, or `None` if it isn't fully contained.
-    pub(crate) fn offset_of(self, other: Self) -> Option<u32> {
+    pub fn offset_of(self, other: Self) -> Option<u32> {
         if self.segment != other.segment || other.end() > self.end() {
             return None;
         }

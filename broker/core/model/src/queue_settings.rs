@@ -28,7 +28,7 @@ use core::ops::Deref;
 
 use crate::stable_hash::hash_name;
 
-/// How a queue behaves: either a [type that clients can declare](crate::topology::QueueType) or an
+/// How a queue behaves: either a [type that clients can declare](warren_topology::QueueType) or an
 /// internal one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum QueueKind {
@@ -227,13 +227,13 @@ impl QueueSettings {
 
     /// Returns true if everything except `logged` and `auto_delete` is at its default, in which
     /// case the log omits the settings.
-    pub(crate) fn is_plain(&self) -> bool {
+    pub fn is_plain(&self) -> bool {
         *self == PLAIN[usize::from(self.logged)][usize::from(self.auto_delete)]
     }
 
     /// Encodes the settings. `logged` is omitted, because only the settings of logged queues are
     /// encoded.
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         let count = out.len();
         out.push(0);
         for field in FIELDS {
@@ -249,7 +249,7 @@ impl QueueSettings {
 
     /// Decodes the settings of a logged queue, advances `bytes` past them and skips fields with
     /// unknown tags. Returns `None` if the bytes end early or a known field has an invalid value.
-    pub(crate) fn decode(bytes: &mut &[u8]) -> Option<Self> {
+    pub fn decode(bytes: &mut &[u8]) -> Option<Self> {
         let (count, mut rest) = bytes.split_first()?;
         let mut settings = Self::plain(true, false);
         for _ in 0..*count {
@@ -458,7 +458,7 @@ static PLAIN: [[QueueSettings; 2]; 2] = [
 
 /// Compact in-memory form of the settings. Queues with default settings share a static copy.
 #[derive(Debug)]
-pub(crate) enum SharedSettings {
+pub enum SharedSettings {
     Plain(&'static QueueSettings),
     Custom(Box<QueueSettings>),
 }

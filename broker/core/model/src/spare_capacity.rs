@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 const KEPT_BYTES: usize = 256;
 
 /// A list that can free unused capacity.
-pub(crate) trait SpareCapacity {
+pub trait SpareCapacity {
     /// Shrinks the list to twice its length if it uses less than a quarter of its capacity. Call this method after removals.
     fn release_spare(&mut self);
 }

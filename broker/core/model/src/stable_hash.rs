@@ -10,15 +10,15 @@ use warren_amqp::Value;
     deprecated,
     reason = "the standard library's other hashers are not in core"
 )]
-pub(crate) type NameHash = BuildHasherDefault<core::hash::SipHasher>;
+pub type NameHash = BuildHasherDefault<core::hash::SipHasher>;
 
 /// Creates a hasher whose output is stable across nodes and versions.
-pub(crate) fn name_hasher() -> impl Hasher {
+pub fn name_hasher() -> impl Hasher {
     NameHash::default().build_hasher()
 }
 
 /// Hashes a field value. The result is stable across nodes and versions.
-pub(crate) fn hash_value(value: Value<'_>) -> u64 {
+pub fn hash_value(value: Value<'_>) -> u64 {
     match value {
         Value::LongString(bytes) | Value::Binary(bytes) => hash_bytes(bytes),
         Value::Timestamp(seconds) => hash_bytes(&seconds.to_le_bytes()),
@@ -31,11 +31,11 @@ pub(crate) fn hash_value(value: Value<'_>) -> u64 {
 }
 
 /// Like [`hash_value`], for a name.
-pub(crate) fn hash_name(name: &str) -> u64 {
+pub fn hash_name(name: &str) -> u64 {
     hash_bytes(name.as_bytes())
 }
 
-pub(crate) fn hash_bytes(bytes: &[u8]) -> u64 {
+pub fn hash_bytes(bytes: &[u8]) -> u64 {
     let mut hasher = name_hasher();
     hasher.write(bytes);
     hasher.finish()

@@ -17,7 +17,7 @@ impl Instant {
 ///
 /// The format is an integer followed by a unit: `Y` (365 days), `M` (30 days), `D`, `h`, `m` or
 /// `s`. Returns `None` for invalid input. Large values saturate.
-pub(crate) fn interval_millis(text: &[u8]) -> Option<u64> {
+pub fn interval_millis(text: &[u8]) -> Option<u64> {
     let (unit, digits) = text.split_last()?;
     let seconds = match unit {
         b'Y' => 365 * 86_400,
@@ -44,7 +44,7 @@ pub(crate) fn interval_millis(text: &[u8]) -> Option<u64> {
 ///
 /// Many clients compute the delay as a floating-point number, such as .NET's
 /// `TimeSpan.TotalMilliseconds`.
-pub(crate) fn delay_millis(value: Value<'_>) -> Option<i64> {
+pub fn delay_millis(value: Value<'_>) -> Option<i64> {
     #[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
     match value {
         Value::F32(millis) => Some(millis as i64),

@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use warren_amqp::Value;
 
 /// Formats a value for an error message.
-pub(crate) fn shown(value: Value<'_>) -> String {
+pub fn shown(value: Value<'_>) -> String {
     match value {
         Value::LongString(bytes) | Value::Binary(bytes) => printable(bytes).into_owned(),
         Value::Bool(value) => value.to_string(),
@@ -21,7 +21,7 @@ pub(crate) fn shown(value: Value<'_>) -> String {
 
 /// Makes bytes safe to quote in a reply: truncates to 64 characters and replaces control characters
 /// with `?`.
-pub(crate) fn printable(bytes: &[u8]) -> Cow<'_, str> {
+pub fn printable(bytes: &[u8]) -> Cow<'_, str> {
     let text = String::from_utf8_lossy(bytes);
     if text.len() <= 64 && !text.contains(char::is_control) {
         return text;

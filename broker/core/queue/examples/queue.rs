@@ -1,4 +1,4 @@
-//! Measures a shard without log and sockets: `cargo run --release -p warren-core --example queue`.
+//! Measures a shard without log and sockets: `cargo run --release -p warren-queue --example queue`.
 //!
 //! The example prints the CPU time for each message in the fastest round, which other programs
 //! disturbed least. It does not include the encoding of publishes, which is the session's work.
@@ -8,12 +8,12 @@
 use std::hint::black_box;
 
 use bytes::Bytes;
-use warren_core::command::{Attributes, PublishHead};
-use warren_core::queue::{
-    Event, PositionRange, PublishBatch, QueueSettings, Receipt, Settlement, Shard, ShardInput,
-    ShardOutput, Subscription,
+use warren_model::command::{Attributes, PublishHead};
+use warren_model::{ConnectionId, ConsumerKey, Location, Message, QueueId};
+use warren_queue::{
+    BodyReader, Event, PositionRange, PublishBatch, QueueSettings, Receipt, Settlement, Shard,
+    ShardInput, ShardOutput, Subscription,
 };
-use warren_core::{BodyReader, ConnectionId, ConsumerKey, Location, Message, QueueId};
 
 const QUEUE: QueueId = QueueId(7);
 const PUBLISHER: ConnectionId = ConnectionId(1);

@@ -3,9 +3,10 @@
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 
+use warren_model::QueueId;
+
 use super::flow_control::CompletionRate;
 use super::{Contents, DeadLetterReason, DeadLettering, Delivery, Queue, QueueKind};
-use crate::identity::QueueId;
 use crate::limits::IMMEDIATE_SETTLEMENT_MILLIS;
 
 /// Counters since the creation of the queue or the start of the process. Their names follow

@@ -1,13 +1,15 @@
 //! Decides whether and how a published message is enqueued: length limits, deduplication and priorities.
 
+use warren_model::command::{Attributes, Publish};
+use warren_model::limits::QUORUM_PRIORITY_MAX;
+
 use super::deduplication::{DeduplicationCache, KeyLookup, KeyState};
 use super::dispatch::QueueContext;
 use super::feature_state::FeatureState;
 use super::settlement_log::{RefusedKey, SettlementLog};
 use super::store::{Amount, Body, Extra, State, Transition};
 use super::{DeadLetterReason, Overflow, Queue, QueueKind};
-use crate::command::{Attributes, Publish};
-use crate::limits::{QUORUM_PRIORITY_MAX, REFUSED_DEAD_LETTERS};
+use crate::limits::REFUSED_DEAD_LETTERS;
 
 /// Default priority in quorum queues.
 pub(super) const QUORUM_PRIORITY: u8 = 4;
@@ -178,7 +180,7 @@ impl Queue {
         let waiting = self
             .features
             .as_ref()
-            .map_or(0, |features| features.dead.waiting());
+            .map_or(0, |features| features.dead_letters.waiting());
         let dead_letters_messages = self.settings.overflow == Overflow::RejectPublishDeadLetter
             && self.dead_letters_messages();
         let is_logged = arrival.is_logged();

@@ -17,6 +17,8 @@
 
 use alloc::collections::VecDeque;
 
+use warren_model::Location;
+
 use super::consumers::Consumers;
 use super::dispatch::{
     MessageSource, QueueContext, RoundRobinRecipient, SkipReason, SkippedMessage,
@@ -27,7 +29,6 @@ use super::settlement_log::SettlementLog;
 use super::store::{AckMode, FoundMessage, Recipient, State, StopReason, Transition};
 use super::{Queue, QueueKind};
 use crate::limits::{ASSIGNED_DURING_ALARM, ASSIGNED_OF_QUEUE};
-use crate::location::Location;
 
 /// The assigned messages of one consumer.
 #[derive(Debug, Default)]

@@ -4,10 +4,8 @@ use alloc::vec::Vec;
 use core::task::Poll;
 
 use bytes::Bytes;
-
-use crate::command::Message;
-use crate::identity::QueueId;
-use crate::location::Location;
+use warren_model::command::Message;
+use warren_model::{Location, QueueId};
 
 /// Reads messages from the message log. The shard's owner implements this trait and passes it to
 /// every call that may deliver messages.
@@ -43,7 +41,7 @@ pub trait BodyReader {
 
     /// Starts loading a message for which [`read_now`](Self::read_now) returned [`Poll::Pending`].
     /// When the load finishes, the shard's owner must call
-    /// [`Shard::loaded`](crate::queue::Shard::loaded) with `queue`.
+    /// [`Shard::loaded`](crate::Shard::loaded) with `queue`.
     fn load(&mut self, _queue: QueueId, _at: Location) {}
 
     /// Prefetches messages that a queue will read soon.

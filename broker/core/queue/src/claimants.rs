@@ -13,9 +13,10 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use warren_model::command::Predecessor;
+use warren_model::{ClaimToken, ConnectionId, ConsumerKey};
+
 use super::claim_window::ClaimWindow;
-use crate::command::Predecessor;
-use crate::identity::{ClaimToken, ConnectionId, ConsumerKey};
 
 /// The claimants of one queue.
 #[derive(Debug, Default)]

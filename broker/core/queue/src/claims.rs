@@ -15,6 +15,9 @@
 
 use alloc::vec::Vec;
 
+use warren_model::command::Predecessor;
+use warren_model::{ClaimToken, ConnectionId, ConsumerKey};
+
 use super::claimants::{Claimants, Presence};
 use super::dead_letters::HELD_BY_ROUTER;
 use super::dispatch::QueueContext;
@@ -22,8 +25,6 @@ use super::event::Event;
 use super::input::{Claim, ClaimantRequest};
 use super::store::{State, Transition};
 use super::{Queue, Settlement};
-use crate::command::Predecessor;
-use crate::identity::{ClaimToken, ConnectionId, ConsumerKey};
 
 /// The consumer or channel that a claimant is connecting as.
 #[derive(Debug, Clone, Copy)]

@@ -13,11 +13,11 @@ use alloc::vec::Vec;
 use core::mem;
 use core::ops::ControlFlow;
 
+use warren_model::command::{REFERENCE_LEN, Reference};
+use warren_model::{Location, QueueId};
+
 use super::snapshot::{LiveRecord, QueueSnapshot, Snapshot};
 use super::store::LoggedMessage;
-use crate::command::{REFERENCE_LEN, Reference};
-use crate::identity::QueueId;
-use crate::location::Location;
 
 /// A queue counts as *waiting* if, at its recent rate, it would take longer than this to drain.
 const WAITING_MILLIS: u64 = 30_000;

@@ -5,11 +5,11 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use warren_model::ConsumerKey;
 
 use super::QueueKind;
 use super::assignment::AssignedMessages;
 use super::statistics::{ConsumerStatistics, ConsumerStatus};
-use crate::identity::ConsumerKey;
 use crate::limits::{
     ASSIGNED_IN_CLASSIC_QUEUE, ASSIGNED_IN_QUORUM_QUEUE, DELIVERY_BYTES, DELIVERY_CREDIT_BYTES,
     DELIVERY_CREDIT_MESSAGES, DELIVERY_CREDIT_MIN_BYTES, UNRESERVED_DELIVERY_SHARE,

@@ -2,11 +2,12 @@
 
 use alloc::vec::Vec;
 
+use warren_model::ConsumerKey;
+
 use super::consumers::DispatchMode;
 use super::dispatch::QueueContext;
 use super::event::{Event, SubscribeError};
 use super::{Queue, QueueKind, Settlement, Subscription};
-use crate::identity::ConsumerKey;
 use crate::limits::STREAM_CONSUMERS;
 
 impl Queue {

@@ -4,6 +4,8 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use warren_model::{ChannelKey, ClaimToken, ConnectionId, ConsumerKey};
+
 use super::QueueKind;
 use super::assignment::AssignedMessages;
 use super::consumer::{Consumer, DeliveryRoom, Subscription};
@@ -12,7 +14,6 @@ use super::number_table::NumberTable;
 use super::round_robin::RoundRobin;
 use super::statistics::{ConsumerStatistics, ConsumerStatus};
 use super::turns::Turns;
-use crate::identity::{ChannelKey, ClaimToken, ConnectionId, ConsumerKey};
 
 /// A consumer, or a channel that holds messages without one (after `basic.cancel` or `basic.get`).
 #[derive(Debug)]

@@ -66,8 +66,8 @@ impl Queue {
             ..Contents::default()
         };
         if let Some(features) = &self.features {
-            messages.delayed = features.returning.count();
-            messages.dead_letters = features.dead.count();
+            messages.delayed = features.retry_delays.count();
+            messages.dead_letters = features.dead_letters.count();
             messages.unacked -=
                 messages.delayed + messages.dead_letters + features.refused.messages;
         }
@@ -88,8 +88,8 @@ impl Queue {
             ..Contents::default()
         };
         if let Some(features) = &self.features {
-            bytes.delayed = features.returning_bytes;
-            bytes.dead_letters = features.dead.bytes();
+            bytes.delayed = features.retry_bytes;
+            bytes.dead_letters = features.dead_letters.bytes();
             bytes.unacked -= bytes.delayed + bytes.dead_letters + features.refused.bytes;
         }
         bytes
@@ -110,10 +110,10 @@ impl Queue {
             return self.ready_amount();
         };
         let delayed = Amount {
-            messages: features.returning.count(),
-            bytes: features.returning_bytes,
+            messages: features.retry_delays.count(),
+            bytes: features.retry_bytes,
         };
-        let dead_letters = features.dead.load(self.settings.dead_lettering);
+        let dead_letters = features.dead_letters.load(self.settings.dead_lettering);
         self.ready_amount().and(delayed).and(dead_letters)
     }
 
@@ -151,8 +151,8 @@ impl Queue {
         let Some(features) = &mut self.features else {
             return;
         };
-        features.returning_bytes = 0;
-        for (_, position) in core::mem::take(&mut features.returning).iter() {
+        features.retry_bytes = 0;
+        for (_, position) in core::mem::take(&mut features.retry_delays).iter() {
             self.remove(position, State::RetryDelay, context);
         }
     }
@@ -165,7 +165,7 @@ impl Queue {
             return false;
         };
         self.settings.dead_lettering != DeadLettering::AtLeastOnce
-            && !features.dead.are_undeliverable(context.now_ms)
+            && !features.dead_letters.are_undeliverable(context.now_ms)
             && !self.are_dead_letters_stalled(context.now_ms)
     }
 
@@ -177,9 +177,9 @@ impl Queue {
             context
                 .out
                 .removed_dead_letters
-                .push((self.id, features.dead.count()));
+                .push((self.id, features.dead_letters.count()));
         }
-        let (in_flight, waiting) = features.dead.take_all(context.credit);
+        let (in_flight, waiting) = features.dead_letters.take_all(context.credit);
         // The router will still settle these messages. The queue ignores those settlements.
         for position in in_flight {
             self.remove(position, State::Held, context);

@@ -6,8 +6,9 @@
 use alloc::collections::BTreeSet;
 use core::ops::Bound;
 
-use crate::command::Message;
-use crate::identity::QueueId;
+use warren_model::QueueId;
+use warren_model::command::Message;
+
 use crate::limits::DEAD_LETTERS_IN_FLIGHT_BYTES;
 
 /// Estimated memory of a dead letter besides its message.
@@ -78,16 +79,16 @@ mod tests {
     use alloc::vec::Vec;
 
     use bytes::Bytes;
+    use warren_model::ChannelKey;
+    use warren_model::command::{Attributes, PublishHead};
 
     use super::super::{
         DeadLettering, DeleteConditions, Event, PositionRange, PublishBatch, QueueKind,
         QueueSettings, Settlement, ShardInput,
     };
     use super::*;
-    use crate::ChannelKey;
-    use crate::command::{Attributes, PublishHead};
     use crate::limits::{DEAD_LETTER_RETRY_MILLIS, DELIVERY_RETRY_MILLIS};
-    use crate::queue::tests::{NOW, QUEUE, World};
+    use crate::tests::{NOW, QUEUE, World};
 
     const QUEUES: u32 = 5;
     const MESSAGES: usize = 20;

@@ -50,14 +50,14 @@ impl Queue {
     pub(super) fn is_sending_dead_letters(&self) -> bool {
         self.features
             .as_ref()
-            .is_some_and(|features| features.dead.count() > 0)
+            .is_some_and(|features| features.dead_letters.count() > 0)
     }
 
     /// Returns true if the queue waits for something that no input announces: free memory, a repair, or a flush timeout.
     pub(super) fn polls_dead_letters(&self) -> bool {
         self.features
             .as_ref()
-            .is_some_and(|it| it.dead.is_head_blocked || !it.flushes.pending.is_empty())
+            .is_some_and(|it| it.dead_letters.is_head_blocked || !it.flushes.pending.is_empty())
     }
 
     /// Starts a flush, which [`Self::advance_flushes`] ends.
@@ -65,7 +65,7 @@ impl Queue {
         let features = self.features.get_or_insert_default();
         features.flushes.pending.push(Flush {
             request,
-            until: features.flushes.departed + features.dead.count(),
+            until: features.flushes.departed + features.dead_letters.count(),
             deadline_ms,
         });
     }
@@ -85,8 +85,8 @@ impl Queue {
         let Some(features) = &mut self.features else {
             return;
         };
-        let dead_letters = features.dead.count();
-        let has_returned = features.dead.are_undeliverable(context.now_ms);
+        let dead_letters = features.dead_letters.count();
+        let has_returned = features.dead_letters.are_undeliverable(context.now_ms);
         let flushes = &mut features.flushes;
         let all_present = flushes.departed + dead_letters;
         flushes.pending.retain_mut(|flush| {
@@ -112,7 +112,8 @@ impl Queue {
     fn has_unroutable_at_least_once(&self, now_ms: u64) -> bool {
         self.settings.dead_lettering == DeadLettering::AtLeastOnce
             && self.features.as_ref().is_some_and(|features| {
-                features.dead.retry_at().is_some() && features.dead.are_undeliverable(now_ms)
+                features.dead_letters.retry_at().is_some()
+                    && features.dead_letters.are_undeliverable(now_ms)
             })
     }
 
@@ -136,7 +137,8 @@ impl Queue {
         let Some(progress_at) = features.flushes.progress_at else {
             return false;
         };
-        let has_failed = features.dead.retry_at().is_some() || features.dead.is_head_blocked;
+        let has_failed =
+            features.dead_letters.retry_at().is_some() || features.dead_letters.is_head_blocked;
         // A slow disk or a busy router alone is no reason to give up.
         has_failed && now_ms.saturating_sub(progress_at) >= DEAD_LETTER_STALL_MILLIS
     }

@@ -3,13 +3,14 @@
 //! A message that dies joins its queue's [FIFO](super::dead_letter_fifo) at once, so TTLs and length limits are exact
 //! however slow the router is. The message stays in the queue's store, and in the log, until the router acknowledges it.
 
+use warren_model::ConnectionId;
+
 use super::dispatch::QueueContext;
 use super::event::{DeadLetter, Event};
 use super::store::{Body, State, Transition};
 use super::waiting_dead_letters::PendingDeadLetter;
 use super::{DeadLetterReason, DeadLettering, Overflow, Queue, QueueKind};
 use crate::body_reader::MemoryPurpose;
-use crate::identity::ConnectionId;
 use crate::limits::CLOCK_LAG_MILLIS;
 
 /// Holder token of the messages that the dead-letter router has.
@@ -79,7 +80,7 @@ impl Queue {
         else {
             return;
         };
-        let fifo = &mut self.features.get_or_insert_default().dead;
+        let fifo = &mut self.features.get_or_insert_default().dead_letters;
         fifo.push_back(PendingDeadLetter {
             position,
             bytes: found.bytes,
@@ -100,7 +101,7 @@ impl Queue {
         );
         if let Some(features) = &mut self.features {
             features
-                .dead
+                .dead_letters
                 .retry_later(position, context.now_ms, context.credit);
         }
     }
@@ -111,18 +112,22 @@ impl Queue {
         let Some(features) = &mut self.features else {
             return;
         };
-        features.dead.is_head_blocked = false;
+        features.dead_letters.is_head_blocked = false;
         if has_exchange {
             features
-                .dead
+                .dead_letters
                 .requeue_returned(context.now_ms, self.settings.dead_lettering);
             return self.send_dead_letters(context);
         }
         // A policy has removed the dead-letter exchange, so the remaining messages have nowhere to go.
         features
-            .dead
+            .dead_letters
             .requeue_returned(u64::MAX, DeadLettering::None);
-        while let Some(dead_letter) = self.features.as_mut().and_then(|it| it.dead.pop_front()) {
+        while let Some(dead_letter) = self
+            .features
+            .as_mut()
+            .and_then(|it| it.dead_letters.pop_front())
+        {
             *context.out.dropped_dead_letters.entry(self.id).or_default() += 1;
             self.remove(dead_letter.position, State::DeadLetter, context);
         }
@@ -131,10 +136,10 @@ impl Queue {
     /// Sends waiting dead letters to the router for as long as there is credit.
     fn send_dead_letters(&mut self, context: &mut QueueContext<'_>) {
         while let Some(features) = &mut self.features
-            && !features.dead.is_head_blocked
-            && features.dead.is_ready()
+            && !features.dead_letters.is_head_blocked
+            && features.dead_letters.is_ready()
             && context.credit.request(self.id)
-            && let Some(dead_letter) = features.dead.pop_front()
+            && let Some(dead_letter) = features.dead_letters.pop_front()
         {
             self.send_to_router(dead_letter, context);
         }
@@ -150,7 +155,7 @@ impl Queue {
         else {
             return;
         };
-        let fifo = &mut self.features.get_or_insert_default().dead;
+        let fifo = &mut self.features.get_or_insert_default().dead_letters;
         let is_readable = context
             .source
             .reserve(found.body.size(), MemoryPurpose::DeadLetter)

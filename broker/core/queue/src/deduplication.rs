@@ -18,8 +18,9 @@ use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
 use alloc::vec::Vec;
 
+use warren_model::limits::DEDUPLICATION_KEYS;
+
 use super::Deduplication;
-use crate::limits::DEDUPLICATION_KEYS;
 
 /// Deduplication keys of a queue.
 #[derive(Debug, Default)]

@@ -3,6 +3,10 @@
 use alloc::vec::Vec;
 use core::task::Poll;
 
+use warren_model::command::Message;
+use warren_model::queue_settings::OrderingKey;
+use warren_model::{ConsumerKey, Location};
+
 use super::activity::DeadLetterCounts;
 use super::activity::QueueCounters;
 use super::claim_window::ClaimWindow;
@@ -17,11 +21,7 @@ use super::settlement_log::SettlementLog;
 use super::store::{AckMode, Body, FoundMessage, Recipient};
 use super::{Delivery, QueueId};
 use crate::body_reader::{BodyReader, MemoryPurpose};
-use crate::command::Message;
-use crate::identity::ConsumerKey;
 use crate::limits::{CLAIM_TIMEOUT_MILLIS, DELIVERY_CREDIT_MIN_BYTES};
-use crate::location::Location;
-use crate::queue_settings::OrderingKey;
 
 /// Reads messages from the cache or from the log.
 pub(super) struct MessageSource<'a> {

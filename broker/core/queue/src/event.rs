@@ -3,9 +3,10 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use warren_model::command::Message;
+use warren_model::{ClaimToken, ConnectionId, ConsumerKey, QueueId};
+
 use super::Delivery;
-use crate::command::Message;
-use crate::identity::{ClaimToken, ConnectionId, ConsumerKey, QueueId};
 #[cfg(doc)]
 use crate::limits::STREAM_CONSUMERS;
 

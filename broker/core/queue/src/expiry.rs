@@ -96,7 +96,7 @@ impl Queue {
         let retry = self
             .features
             .as_ref()
-            .and_then(|features| features.dead.retry_at());
+            .and_then(|features| features.dead_letters.retry_at());
         let next = if self.settings.kind == QueueKind::Delayed {
             let first = self.features.as_ref().and_then(|it| it.delayed.first());
             first.map(|(due, _)| *due)

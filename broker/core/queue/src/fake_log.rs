@@ -1,48 +1,48 @@
 //! An in-memory message log for tests. Each payload gets its own segment.
 
-use std::collections::BTreeSet;
-use std::task::Poll;
-use std::vec::Vec;
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+use core::task::Poll;
 
 use bytes::Bytes;
-
-use crate::body_reader::{BodyReader, MemoryPurpose};
-use crate::command::{
+use warren_model::command::{
     Entry, EntryError, Message, MovedMessage, encode_compaction, place_compaction,
 };
-use crate::identity::QueueId;
-use crate::location::Location;
-use crate::queue::LiveRecord;
+use warren_model::{Location, QueueId};
 
+use crate::LiveRecord;
+use crate::body_reader::{BodyReader, MemoryPurpose};
+
+/// A log that tests can write to, corrupt and slow down.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct FakeLog {
+pub struct FakeLog {
     payloads: Vec<Bytes>,
     reads: usize,
     /// Whether another node may still be able to repair corrupt messages.
-    pub(crate) awaits_repair: bool,
+    pub awaits_repair: bool,
     /// Bytes still available for reservations, or `None` for unlimited.
-    pub(crate) free_memory: Option<u32>,
+    pub free_memory: Option<u32>,
     /// The messages in the simulated page cache, or `None` if everything is cached.
-    pub(crate) cached: Option<BTreeSet<Location>>,
+    pub cached: Option<BTreeSet<Location>>,
     /// Calls to [`BodyReader::load`] so far.
-    pub(crate) loads: Vec<(QueueId, Location)>,
+    pub loads: Vec<(QueueId, Location)>,
     /// Calls to [`BodyReader::read_ahead`] so far.
-    pub(crate) requested: Vec<Vec<Location>>,
+    pub requested: Vec<Vec<Location>>,
     /// Lengths read by [`BodyReader::read_start`]. Unless `cached` is `None`, those reads only
     /// succeed with `may_wait`.
-    pub(crate) start_reads: Vec<u32>,
+    pub start_reads: Vec<u32>,
 }
 
 impl FakeLog {
     /// Appends an entry and returns its location.
-    pub(crate) fn append(&mut self, entry: &Entry) -> Location {
+    pub fn append(&mut self, entry: &Entry) -> Location {
         let entry = entry.clone().seal();
         self.append_placed(entry.len(), |at| entry.place(at))
     }
 
     /// Appends a compaction record that copies the current bytes of `records`. Returns the new
     /// record's location and payload.
-    pub(crate) fn compact(&mut self, records: &[LiveRecord]) -> (Location, Bytes) {
+    pub fn compact(&mut self, records: &[LiveRecord]) -> (Location, Bytes) {
         let commands: Vec<Bytes> = records
             .iter()
             .map(|record| self.bytes(record.location))
@@ -79,18 +79,18 @@ impl FakeLog {
     }
 
     /// Simulates a misdirected disk write by overwriting the bytes at `to` with those at `from`.
-    pub(crate) fn misdirect(&mut self, from: Location, to: Location) {
+    pub fn misdirect(&mut self, from: Location, to: Location) {
         let mut payload = self.payloads[to.segment as usize].to_vec();
         payload[to.offset as usize..][..to.len as usize].copy_from_slice(&self.bytes(from));
         self.payloads[to.segment as usize] = payload.into();
     }
 
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.payloads.len()
     }
 
     /// Payloads with their locations, in order.
-    pub(crate) fn payloads(&self) -> impl Iterator<Item = (Location, &Bytes)> {
+    pub fn payloads(&self) -> impl Iterator<Item = (Location, &Bytes)> {
         self.payloads
             .iter()
             .enumerate()
@@ -98,12 +98,12 @@ impl FakeLog {
     }
 
     /// Number of messages read by [`BodyReader::read`].
-    pub(crate) fn reads(&self) -> usize {
+    pub fn reads(&self) -> usize {
         self.reads
     }
 
     /// Flips a bit of the first message with this body.
-    pub(crate) fn damage(&mut self, body: &str) {
+    pub fn damage(&mut self, body: &str) {
         for payload in &mut self.payloads {
             let mut windows = payload.windows(body.len());
             if let Some(at) = windows.position(|window| window == body.as_bytes()) {
@@ -116,7 +116,7 @@ impl FakeLog {
         panic!("no message has the body {body}");
     }
 
-    pub(crate) fn bytes(&self, at: Location) -> Bytes {
+    pub fn bytes(&self, at: Location) -> Bytes {
         self.payloads[at.segment as usize].slice(at.offset as usize..(at.offset + at.len) as usize)
     }
 

@@ -6,6 +6,7 @@ use alloc::collections::BTreeSet;
 use super::dead_letter_fifo::DeadLetterFifo;
 use super::dead_letter_flush::Flushes;
 use super::deduplication::DeduplicationCache;
+use super::idle_timer::IdleTimer;
 use super::key_order::KeyOrder;
 use super::retry_delays::{LoggedDelays, RetryDelays};
 use super::store::{Amount, FoundMessage};
@@ -14,17 +15,14 @@ use super::{DeadLettering, QueueKind, QueueSettings};
 /// State of expiry, delays, retries, deduplication and dead-lettering.
 #[derive(Debug, Default)]
 pub(super) struct FeatureState {
-    /// Last use of the queue, in milliseconds since the Unix epoch.
-    used_at: u64,
-    /// Set when the queue has reported its expiry. Any use resets it.
-    expired: bool,
+    pub(super) idle: IdleTimer,
     /// The time at which a message expires that the queue could [assign](super::assignment).
     pub(super) assign_at: Option<u64>,
-    pub(super) dead: DeadLetterFifo,
+    pub(super) dead_letters: DeadLetterFifo,
     pub(super) flushes: Flushes,
-    pub(super) returning: RetryDelays,
-    /// Size of the bodies of the messages in `returning`, in bytes.
-    pub(super) returning_bytes: u64,
+    pub(super) retry_delays: RetryDelays,
+    /// Size of the bodies of the messages in `retry_delays`, in bytes.
+    pub(super) retry_bytes: u64,
     /// Ends of retry delays by sequence number, until the replay ends.
     pub(super) replayed_delays: LoggedDelays,
     /// Messages with smaller sequence numbers are from earlier epochs.
@@ -61,31 +59,6 @@ impl FeatureState {
             || settings.ordering_key.is_some()
     }
 
-    /// Records a consume, get or declare.
-    pub(super) fn record_use(&mut self, now_ms: u64) {
-        self.used_at = now_ms;
-        self.expired = false;
-    }
-
-    /// Lets the unused queue expire `millis` milliseconds later.
-    pub(super) fn postpone_expiry(&mut self, millis: u64) {
-        self.used_at = self.used_at.saturating_add(millis);
-    }
-
-    /// Returns true if the queue has reported its expiry and has not been used since.
-    pub(super) fn has_expired(&self) -> bool {
-        self.expired
-    }
-
-    /// Returns the time at which an unused queue expires.
-    pub(super) fn expires_at(&self, settings: &QueueSettings) -> Option<u64> {
-        if self.expired {
-            return None;
-        }
-        let expires = settings.expires?;
-        Some(self.used_at.saturating_add(expires))
-    }
-
     /// Returns true if the delay of a message has elapsed.
     pub(super) fn has_due(&self, now_ms: u64) -> bool {
         self.delayed
@@ -93,14 +66,9 @@ impl FeatureState {
             .is_some_and(|(due_ms, _)| *due_ms <= now_ms)
     }
 
-    /// Records that the queue has reported its expiry.
-    pub(super) fn expire(&mut self) {
-        self.expired = true;
-    }
-
     /// Records that a message waits for the `end` of its retry delay.
     pub(super) fn start_retry_delay(&mut self, end: u64, message: &FoundMessage) {
-        self.returning.insert(end, message.position);
-        self.returning_bytes += u64::from(message.bytes);
+        self.retry_delays.insert(end, message.position);
+        self.retry_bytes += u64::from(message.bytes);
     }
 }

@@ -6,6 +6,8 @@
 use alloc::vec::Vec;
 
 use warren_amqp::Header;
+use warren_model::Location;
+use warren_model::command::Publish;
 
 use super::dead_letters::HELD_BY_ROUTER;
 use super::message_cache::MessageCache;
@@ -13,9 +15,7 @@ use super::paging::PagedMessage;
 use super::store::Body;
 use super::{QueueKind, QueueStatistics, Shard};
 use crate::body_reader::BodyReader;
-use crate::command::Publish;
 use crate::limits::{HEAD_READ_BYTES, HEAD_READ_WAITS};
-use crate::location::Location;
 
 /// The timestamp of the oldest message of one priority.
 #[derive(Debug, Clone, Copy)]

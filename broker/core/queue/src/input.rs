@@ -5,12 +5,12 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use warren_model::command::{Publish, SharedMessage};
+use warren_model::{ChannelKey, ClaimToken, ConnectionId, ConsumerKey, QueueId};
 
 #[cfg(doc)]
 use super::event::{Event, ShardOutput};
 use super::{PositionRange, QueueSettings, Settlement, Subscription};
-use crate::command::{Publish, SharedMessage};
-use crate::identity::{ChannelKey, ClaimToken, ConnectionId, ConsumerKey, QueueId};
 
 /// Publishes of one channel, which the shard confirms after it has applied them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +28,19 @@ pub struct Receipt {
     /// If set, publishes to a deleted queue are rejected. Otherwise they are confirmed, as if they had arrived just
     /// before the deletion.
     pub needs_queue: bool,
+}
+
+impl Receipt {
+    /// Merges a receipt that directly follows this one. Returns false if it does not.
+    #[inline]
+    pub fn extend(&mut self, next: Self) -> bool {
+        let follows = self.channel == next.channel
+            && self.needs_queue == next.needs_queue
+            && self.first + self.len == next.first
+            && u64::from(self.index) + self.len == u64::from(next.index);
+        self.len += if follows { next.len } else { 0 };
+        follows
+    }
 }
 
 /// Conditions for the deletion of a queue. The default has none.
@@ -53,7 +66,7 @@ pub struct DeleteConditions {
 pub struct PublishBatch {
     /// If set, publishes are confirmed after their commit.
     pub logged: bool,
-    /// Concatenated publish commands, see [`crate::command`].
+    /// Concatenated publish commands, see [`warren_model::command`].
     pub commands: Bytes,
     /// The shared messages that the links in `commands` refer to, in order.
     pub linked: Vec<SharedMessage>,
@@ -180,7 +193,7 @@ pub enum ShardInput {
         consumer: ConsumerKey,
         /// Number of messages.
         messages: u32,
-        /// Size of the messages in bytes, see [`crate::Message::size`].
+        /// Size of the messages in bytes, see [`warren_model::Message::size`].
         bytes: u64,
     },
     /// Changes the prefetch limit of a consumer.
@@ -305,7 +318,7 @@ pub enum ShardInput {
 /// Publishes to logged and transient queues never share a batch. Otherwise transient queues would wait for the log, or
 /// publishes would overtake earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum BatchKind {
+pub enum BatchKind {
     /// The publishes are logged.
     Logged,
     /// The queues are logged, the publishes are not. They wait for earlier logged publishes.
@@ -315,7 +328,7 @@ pub(crate) enum BatchKind {
 }
 
 impl BatchKind {
-    pub(crate) const ALL: [Self; 3] = [Self::Logged, Self::BehindLogged, Self::Transient];
+    pub const ALL: [Self; 3] = [Self::Logged, Self::BehindLogged, Self::Transient];
 
     /// Returns the kind of a publish to a queue.
     pub(crate) fn for_queue(publish_logged: bool, queue_logged: bool) -> Self {

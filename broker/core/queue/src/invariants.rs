@@ -27,7 +27,7 @@ impl Shard {
             queue.assert_invariants();
             memory_use.replace(MemoryUse::default(), queue.memory_use);
             if let Some(features) = &queue.features {
-                dead_letter_bytes += features.dead.credit_used();
+                dead_letter_bytes += features.dead_letters.credit_used();
             }
             if let Some(at) = queue.deadline {
                 deadlines.insert((at, *id));
@@ -63,12 +63,12 @@ impl Queue {
             return;
         };
         let retry_delay = Amount {
-            messages: features.returning.count(),
-            bytes: features.returning_bytes,
+            messages: features.retry_delays.count(),
+            bytes: features.retry_bytes,
         };
         let dead_letters = Amount {
-            messages: features.dead.count(),
-            bytes: features.dead.bytes(),
+            messages: features.dead_letters.count(),
+            bytes: features.dead_letters.bytes(),
         };
         let behind_key = features.key_order.as_ref().map_or(0, |it| it.waiting());
         assert_eq!(census.retry_delay, retry_delay, "messages in a retry delay");

@@ -26,17 +26,18 @@ use alloc::collections::btree_map::Entry;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
+use warren_model::command::Message;
+use warren_model::queue_settings::OrderingKey;
+use warren_model::spare_capacity::SpareCapacity;
+
 use super::dispatch::QueueContext;
 use super::ordering_key::KeyValue;
 use super::settlement_log::SettlementLog;
 use super::store::{Body, State, Transition};
 use super::{DeadLetterReason, Delivery, PositionRange, Queue};
-use crate::command::Message;
 use crate::limits::{
     CLAIM_SCAN_BYTES, CLAIM_SCAN_MESSAGES, KEY_ENTRIES_DURING_ALARM, KEY_ENTRIES_OF_QUEUE,
 };
-use crate::queue_settings::OrderingKey;
-use crate::spare_capacity::SpareCapacity;
 
 /// The busy keys of a queue.
 #[derive(Debug, Default)]
@@ -299,7 +300,8 @@ impl Queue {
     /// queue would block every key.
     fn has_unsettled_deliveries(&self) -> bool {
         let features = self.features.as_ref();
-        self.consumers.held() > 0 || features.is_some_and(|features| features.returning.count() > 0)
+        self.consumers.held() > 0
+            || features.is_some_and(|features| features.retry_delays.count() > 0)
     }
 
     /// Returns false if a message that `basic.get` has taken must wait for its key.

@@ -20,7 +20,16 @@
 //!
 //! Publishers are told about a rejected message only once the rejection is committed.
 
+#![no_std]
+
+extern crate alloc;
+#[cfg(test)]
+extern crate std;
+
+pub mod limits;
+
 // The shard, which owns queues, with its inputs and outputs.
+mod body_reader;
 mod event;
 mod input;
 mod shard;
@@ -61,6 +70,7 @@ mod dead_letter_fifo;
 mod dead_letter_flush;
 mod dead_letters;
 mod expiry;
+mod idle_timer;
 mod waiting_dead_letters;
 
 // Optional features: resuming after a reconnect, ordering keys and streams.
@@ -92,16 +102,14 @@ mod number_table;
 mod packed_pairs;
 mod packed_ranges;
 
-// Checks for tests.
+// Support for tests.
+pub mod fake_log;
 mod invariants;
 #[cfg(test)]
 mod tests;
 
-pub use crate::queue_settings::{
-    DeadLettering, Deduplication, OrderingKey, Overflow, QueueKind, QueueSettings, RetryDelay,
-    RetryType,
-};
 pub use activity::{DeadLetterCounts, FirstSettlements, QueueCounters, QueueSample, Redeliveries};
+pub use body_reader::{BodyReader, MemoryPurpose};
 pub use compaction::{CompactionLimits, CompactionPlan, CompactionPlanner, RunLimits, live_bytes};
 pub use consumer::{StreamOffset, StreamSubscription, Subscription};
 pub use contents::Contents;
@@ -109,7 +117,7 @@ pub use event::{
     ClaimAnswer, DeadLetter, DeadLetterReason, DeleteError, Deleted, Event, Flushed, GotMessage,
     ShardOutput, SubscribeError,
 };
-pub(crate) use input::BatchKind;
+pub use input::BatchKind;
 pub use input::{
     Claim, ClaimantAction, ClaimantRequest, DeleteConditions, PublishBatch, Receipt, ShardInput,
 };
@@ -123,15 +131,20 @@ pub use statistics::{
     ShardTotals,
 };
 pub use store::Amount;
+pub use warren_model::queue_settings::{
+    DeadLettering, Deduplication, OrderingKey, Overflow, QueueKind, QueueSettings, RetryDelay,
+    RetryType,
+};
 
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use crate::command::Message;
-use crate::header::for_delivery;
-use crate::identity::{ConsumerKey, QueueId};
-use crate::queue_settings::SharedSettings;
+use warren_model::command::Message;
+use warren_model::header::for_delivery;
+use warren_model::queue_settings::SharedSettings;
+use warren_model::{ConsumerKey, QueueId};
+
 use activity::Activity;
 use admission::QUORUM_PRIORITY;
 use claimants::Claimants;
@@ -301,7 +314,7 @@ impl Queue {
     /// Restarts the queue's expiry timer (`x-expires`) after a consume, get or declare.
     fn record_use(&mut self, now_ms: u64) {
         if let Some(features) = &mut self.features {
-            features.record_use(now_ms);
+            features.idle.record_use(now_ms);
         }
     }
 
@@ -322,9 +335,9 @@ impl Queue {
         let expires = if self.has_clients() {
             None
         } else {
-            features.expires_at(&self.settings)
+            features.idle.expires_at(&self.settings)
         };
-        let returns = features.returning.next_end();
+        let returns = features.retry_delays.next_end();
         [
             others,
             expires,
@@ -350,10 +363,11 @@ impl Queue {
         let unused = !self.has_clients();
         if let Some(features) = &mut self.features
             && features
+                .idle
                 .expires_at(&self.settings)
                 .is_some_and(|at| unused && at <= context.now_ms)
         {
-            features.expire();
+            features.idle.expire();
             context.out.unused.push(self.id);
         }
     }
@@ -670,7 +684,7 @@ impl Queue {
             && self
                 .features
                 .as_ref()
-                .is_some_and(|features| features.has_expired())
+                .is_some_and(|features| features.idle.has_expired())
     }
 
     /// Flags all messages as redelivered if the previous leader may have delivered some.

@@ -4,10 +4,10 @@
 use alloc::collections::VecDeque;
 
 use bytes::Bytes;
+use warren_model::Location;
+use warren_model::command::{Message, Publish};
 
-use crate::command::{Message, Publish};
 use crate::limits::MESSAGE_CACHE_BYTES;
-use crate::location::Location;
 
 /// Estimated memory of a batch besides its commands.
 const BATCH_OVERHEAD: usize = 64;
@@ -82,9 +82,10 @@ mod tests {
     use alloc::vec;
     use alloc::vec::Vec;
 
+    use warren_model::QueueId;
+    use warren_model::command::{Attributes, PublishHead};
+
     use super::*;
-    use crate::QueueId;
-    use crate::command::{Attributes, PublishHead};
 
     /// A batch of `count` publishes whose bodies are their numbers, with the offsets of the
     /// publishes.

@@ -10,11 +10,10 @@ use alloc::string::{String, ToString};
 use core::hash::Hasher;
 
 use warren_amqp::{Header, Value};
-
-use crate::command::Message;
-use crate::queue_settings::OrderingKey;
-use crate::stable_hash::{hash_name, name_hasher};
-use crate::value_text::printable;
+use warren_model::command::Message;
+use warren_model::queue_settings::OrderingKey;
+use warren_model::stable_hash::{hash_name, name_hasher};
+use warren_model::value_text::printable;
 
 /// Nesting depth up to which array and table elements are compared as text. Deeper levels are compared as bytes, to
 /// bound the recursion.

@@ -4,13 +4,14 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use warren_model::QueueId;
+use warren_model::command::{Entry, EntryHeader, PublishNumber};
+use warren_model::limits::ENTRY_BYTES;
+use warren_model::spare_capacity::SpareCapacity;
 
 use super::input::{PublishBatch, Receipt, ShardInput};
 use super::settlement_log::RefusedKey;
-use crate::command::{Entry, EntryHeader, PublishNumber};
-use crate::identity::QueueId;
-use crate::limits::{ENTRY_BYTES, ENTRY_COMMANDS};
-use crate::spare_capacity::SpareCapacity;
+use crate::limits::ENTRY_COMMANDS;
 
 /// Part of the next log entry, or work queued behind it.
 #[derive(Debug)]

@@ -6,7 +6,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use crate::encoding::{put_signed, put_varint, take_signed, take_varint};
+use warren_model::encoding::{put_signed, put_varint, take_signed, take_varint};
 
 /// Maximum pairs per block. Changing the middle of a block re-encodes all of it.
 const BLOCK_PAIRS: usize = 128;

@@ -7,8 +7,9 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use crate::command::{FailedRange, SequenceRange};
-use crate::encoding::{put_signed, put_varint, take_signed, take_varint};
+use warren_model::command::{FailedRange, SequenceRange};
+use warren_model::encoding::{put_signed, put_varint, take_signed, take_varint};
+
 use crate::limits::SETTLE_RANGES;
 
 /// Ascending ranges.

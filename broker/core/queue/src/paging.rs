@@ -8,8 +8,9 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::fmt::Debug;
 
+use warren_model::command::Message;
+
 use super::shard::Shard;
-use crate::command::Message;
 
 /// Writes transient messages to disk.
 pub trait Pager {

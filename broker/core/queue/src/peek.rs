@@ -2,12 +2,13 @@
 
 use alloc::vec::Vec;
 
+use warren_model::QueueId;
+
 use super::dispatch::MessageSource;
 use super::store::{Body, FoundMessage};
 use super::stream::Stream;
 use super::{Delivery, Queue, Shard};
 use crate::body_reader::BodyReader;
-use crate::identity::QueueId;
 
 /// The part of a queue that [`Shard::peek`] returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

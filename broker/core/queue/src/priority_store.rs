@@ -5,6 +5,10 @@
 
 use alloc::vec::Vec;
 
+use warren_model::Location;
+use warren_model::command::SequenceRange;
+use warren_model::limits::PRIORITY_BYTES;
+
 use super::PositionRange;
 use super::paging::Pager;
 use super::settlement_log::SettlementLog;
@@ -12,9 +16,6 @@ use super::store::{
     AckMode, Amount, Body, Census, Extra, FoundMessage, Held, LoggedMessage, Recipient,
     SharedStore, State, StopReason, Store, Transition,
 };
-use crate::command::SequenceRange;
-use crate::limits::PRIORITY_BYTES;
-use crate::location::Location;
 
 /// Messages of one queue.
 #[derive(Debug)]

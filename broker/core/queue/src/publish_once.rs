@@ -14,8 +14,9 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use crate::command::PublishNumber;
-use crate::encoding::{put_signed, put_varint, take_signed, take_varint};
+use warren_model::command::PublishNumber;
+use warren_model::encoding::{put_signed, put_varint, take_signed, take_varint};
+
 use crate::limits::{PUBLISHER_MILLIS, PUBLISHERS, REFUSING_PUBLISHERS, REPEATED_PUBLISHES};
 
 /// Publish numbers by publisher. Only valid for publishes that are applied in arrival order.

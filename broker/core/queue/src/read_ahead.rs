@@ -10,10 +10,11 @@ use alloc::vec::Vec;
 use core::mem;
 use core::task::Poll;
 
+use warren_model::Location;
+use warren_model::command::Message;
+
 use crate::body_reader::BodyReader;
-use crate::command::Message;
 use crate::limits::{READ_AHEAD_BYTES_PER_MESSAGE, READ_AHEAD_MESSAGES, READ_AHEAD_MIN_MESSAGES};
-use crate::location::Location;
 
 /// Number of consecutive page cache hits after which a queue is warm again, which makes its reads cheaper.
 const WARM_READS: u16 = 1 << 15;

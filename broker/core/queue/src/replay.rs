@@ -3,6 +3,12 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
+use warren_model::command::{
+    self, ClaimantChange, Command, EntryError, EntryHeader, FailedRange, Moves, Publish,
+    SequenceRange,
+};
+use warren_model::{Location, Place};
+
 use super::admission::Arrival;
 use super::claim_window::ClaimWindow;
 use super::claimants::Claimants;
@@ -15,12 +21,7 @@ use super::shard::Shard;
 use super::snapshot::{QueueSnapshot, Reader, Snapshot, SnapshotError};
 use super::store::{Body, LoggedMessage, State, Transition};
 use super::{Queue, QueueSettings};
-use crate::command::{
-    self, ClaimantChange, Command, EntryError, EntryHeader, FailedRange, Moves, Publish,
-    SequenceRange,
-};
-use crate::location::{Location, Place};
-use crate::queue::BatchKind;
+use crate::BatchKind;
 
 /// Returns the settings that a queue has right after its create command.
 fn logged() -> QueueSettings {
@@ -385,7 +386,7 @@ impl Queue {
             return LoggedDelays::default();
         };
         features
-            .returning
+            .retry_delays
             .iter()
             .filter_map(|(end, position)| Some((self.store.sequence_of(position)?, end)))
             .chain(features.replayed_delays.iter())

@@ -7,8 +7,9 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
-use crate::command::PublishNumber;
-use crate::identity::QueueId;
+use warren_model::QueueId;
+use warren_model::command::PublishNumber;
+
 use crate::limits::REPLAYED_DUPLICATES;
 
 /// A queue, a deduplication key, and the serial number of a duplicate.

@@ -3,7 +3,7 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use crate::spare_capacity::SpareCapacity;
+use warren_model::spare_capacity::SpareCapacity;
 
 /// Consumers of one priority, the next one first.
 #[derive(Debug)]

@@ -2,12 +2,13 @@
 
 use alloc::vec::Vec;
 
+use warren_model::{ChannelKey, ConnectionId};
+
 use super::consumers::{Consumers, HolderToken};
 use super::dead_letters::HELD_BY_ROUTER;
 use super::dispatch::QueueContext;
 use super::store::{Held, State, Transition};
 use super::{DeadLetterReason, PositionRange, Queue, QueueKind, RetryType, Settlement};
-use crate::identity::{ChannelKey, ConnectionId};
 
 /// Number of held messages to collect at a time while settling, which bounds temporary memory.
 const SETTLED_AT_ONCE: usize = 1_000;
@@ -90,7 +91,7 @@ impl Queue {
                 .finish(*range, context.settlements, |position, holder| {
                     let is_holder = match holder {
                         HELD_BY_ROUTER if channel == ChannelKey::NODE => {
-                            features.dead.finish(position, context.credit);
+                            features.dead_letters.finish(position, context.credit);
                             features.flushes.record_departure(context.now_ms);
                             true
                         }
@@ -197,9 +198,9 @@ impl Queue {
         if holder == HELD_BY_ROUTER {
             return match settlement {
                 Settlement::Ack | Settlement::Reject => {
-                    self.features
-                        .as_mut()
-                        .and_then(|features| features.dead.finish(position, context.credit));
+                    self.features.as_mut().and_then(|features| {
+                        features.dead_letters.finish(position, context.credit)
+                    });
                     self.remove(position, State::Held, context);
                 }
                 Settlement::Requeue | Settlement::Nack | Settlement::Fail | Settlement::Return => {
@@ -297,14 +298,14 @@ impl Queue {
     pub(super) fn end_retry_delays(&mut self, context: &mut QueueContext<'_>) {
         let now_ms = context.now_ms;
         while let Some(features) = &mut self.features
-            && let Some(position) = features.returning.pop_ended(now_ms)
+            && let Some(position) = features.retry_delays.pop_ended(now_ms)
         {
             let to = self.returned(position, true);
             let found = self
                 .store
                 .transition(position, State::RetryDelay, to, context.settlements);
             if let (Some(found), Some(features)) = (found, &mut self.features) {
-                features.returning_bytes -= u64::from(found.bytes);
+                features.retry_bytes -= u64::from(found.bytes);
             }
         }
     }

@@ -2,11 +2,12 @@
 
 use alloc::vec::Vec;
 
+use warren_model::command::{FailedRange, PublishNumber, SequenceRange};
+use warren_model::spare_capacity::SpareCapacity;
+
 use super::packed_ranges::{self, PackedRanges};
-use crate::command::{FailedRange, PublishNumber, SequenceRange};
+use crate::BatchKind;
 use crate::limits::SETTLE_RANGES;
-use crate::queue::BatchKind;
-use crate::spare_capacity::SpareCapacity;
 
 /// Sequence numbers of settled messages and of failed deliveries.
 #[derive(Debug, Default)]

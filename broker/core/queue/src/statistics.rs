@@ -3,12 +3,13 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use warren_model::{ConnectionId, ConsumerKey, QueueId};
+
 use super::activity::{DeadLetterCounts, FirstSettlements, QueueCounters, QueueSample};
 use super::dead_letters::HELD_BY_ROUTER;
 use super::key_order::KeyStatistics;
 use super::publish_once::Publishers;
 use super::{Amount, Contents, DeadLetterReason, Queue, QueueKind, Redeliveries, Shard};
-use crate::identity::{ConnectionId, ConsumerKey, QueueId};
 
 /// Selects the queues and details that [`Shard::statistics`] returns.
 #[derive(Debug, Clone, Default)]
@@ -321,7 +322,7 @@ impl Queue {
     pub(super) fn has_undeliverable_dead_letters(&self, now_ms: u64) -> bool {
         self.features
             .as_ref()
-            .is_some_and(|features| features.dead.are_undeliverable(now_ms))
+            .is_some_and(|features| features.dead_letters.are_undeliverable(now_ms))
     }
 
     fn add_to(&self, summary: &mut ShardSummary) {

@@ -1,13 +1,13 @@
 //! Delivers stream messages to consumers and applies retention.
 
+use warren_model::command::Attributes;
+use warren_model::{ChannelKey, Location};
+
 use super::dispatch::QueueContext;
 use super::event::Event;
 use super::store::Body;
 use super::stream::{Record, Retention, Stream, fingerprint};
 use super::{Delivery, PositionRange, Queue, QueueSettings, Settlement};
-use crate::command::Attributes;
-use crate::identity::ChannelKey;
-use crate::location::Location;
 
 impl Retention {
     fn of(settings: &QueueSettings) -> Self {

@@ -7,9 +7,10 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
+use warren_model::encoding::{put_signed, put_varint, take_signed, take_varint};
+use warren_model::spare_capacity::SpareCapacity;
+
 use super::DeadLetterReason;
-use crate::encoding::{put_signed, put_varint, take_signed, take_varint};
-use crate::spare_capacity::SpareCapacity;
 
 /// Dead letters in a packed block.
 const BLOCK_LEN: usize = 32;

@@ -1,13 +1,13 @@
 //! How often the shard machine allocates for a message that passes through it, and the memory that it keeps.
 
 use bytes::Bytes;
-use warren_core::command::{Attributes, PublishHead};
-use warren_core::limits::{IDLE_QUEUE_BYTES, IDLE_STREAM_BYTES};
-use warren_core::queue::{
-    Event, PositionRange, PublishBatch, QueueKind, QueueSettings, Receipt, RetryDelay, RetryType,
-    Settlement, Shard, ShardInput, ShardOutput, Subscription,
+use warren_model::command::{Attributes, PublishHead};
+use warren_model::{ConnectionId, ConsumerKey, Location, Message, QueueId};
+use warren_queue::{
+    BodyReader, Event, PositionRange, PublishBatch, QueueKind, QueueSettings, Receipt, RetryDelay,
+    RetryType, Settlement, Shard, ShardInput, ShardOutput, Subscription,
 };
-use warren_core::{BodyReader, ConnectionId, ConsumerKey, Location, Message, QueueId};
+use warren_topology::limits::{IDLE_QUEUE_BYTES, IDLE_STREAM_BYTES};
 
 const QUEUE: QueueId = QueueId(1);
 const CONSUMER: ConsumerKey = ConsumerKey {

@@ -1,4 +1,4 @@
-//! Measures a session without sockets: `cargo run --release -p warren-core --example session`.
+//! Measures a session without sockets: `cargo run --release -p warren-session --example session`.
 //!
 //! The example prints the session's time for each message in the fastest round, which other programs
 //! disturbed least. It does not include the work of the queue.

@@ -3,10 +3,10 @@
 use alloc::format;
 
 use warren_amqp::{RabbitMqVersion, ReplyCode, ToClient, basic};
+use warren_model::Exception;
+use warren_queue::Settlement;
 
 use super::{Origin, Session, SessionOutput};
-use crate::error::Exception;
-use crate::queue::Settlement;
 
 impl Session {
     pub(super) fn basic_ack(
@@ -31,7 +31,8 @@ impl Session {
         // When an internal client requeues a message, no application has tried to process it.
         let settlement = if !nack.requeue {
             Settlement::Reject
-        } else if self.rabbitmq_version == RabbitMqVersion::V4_3 || self.is_internal {
+        } else if self.options.rabbitmq_version == RabbitMqVersion::V4_3 || self.options.is_internal
+        {
             Settlement::Requeue
         } else {
             Settlement::Nack

@@ -6,6 +6,9 @@ use alloc::format;
 use alloc::string::{String, ToString};
 
 use warren_amqp::{ReplyCode, ToClient, ToServer, access, channel, confirm};
+use warren_model::command::PublishNumber;
+use warren_model::{ChannelKey, ClaimToken, Exception};
+use warren_queue::Settlement;
 
 use super::close::reply_text;
 use super::confirm::{Answer, Confirms};
@@ -18,10 +21,6 @@ use super::publish_once::NumberedPublisher;
 use super::transaction::Transaction;
 use super::unacked::{HeldDelivery, Unacked};
 use super::{ChannelCounters, Origin, Session, SessionContext, SessionOutput, Waiting};
-use crate::command::PublishNumber;
-use crate::error::Exception;
-use crate::identity::{ChannelKey, ClaimToken};
-use crate::queue::Settlement;
 
 #[derive(Debug, Default)]
 pub(super) struct Channel {
@@ -230,7 +229,7 @@ impl Session {
             .open_channel(self.channels.len(), &mut |open| {
                 topology.may_open_channel(identity, open)
             })?;
-        let kept_addresses = if self.is_mover {
+        let kept_addresses = if self.options.is_mover {
             Some(KeptAddresses::default())
         } else {
             KeptAddresses::parse(open.out_of_band, &self.vhost, identity, topology)?
@@ -330,7 +329,7 @@ impl Session {
         // Retrying a refused commit must not count towards the delivery limit of the worker's
         // input.
         let is_commit_refused = channel.transaction.as_ref().is_some_and(|it| it.refused);
-        let settlement = if self.is_internal || is_commit_refused {
+        let settlement = if self.options.is_internal || is_commit_refused {
             Settlement::Requeue
         } else {
             Settlement::Fail

@@ -21,17 +21,16 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use warren_amqp::{ReplyCode, ToClient, ToServer, claim};
+use warren_model::{ClaimToken, ConsumerKey, Exception, ShardId};
+use warren_queue::{
+    Claim, ClaimAnswer, ClaimantAction, ClaimantRequest, PositionRange, QueueKind, QueueSettings,
+    Settlement, ShardInput,
+};
+use warren_topology::Verb;
 
 use super::consume::Reply;
 use super::unacked::{HeldDelivery, ReceivedBy};
 use super::{Origin, Session, SessionContext, SessionOutput, Waiting};
-use crate::error::Exception;
-use crate::identity::{ClaimToken, ConsumerKey, ShardId};
-use crate::queue::{
-    Claim, ClaimAnswer, ClaimantAction, ClaimantRequest, PositionRange, QueueKind, QueueSettings,
-    Settlement, ShardInput,
-};
-use crate::topology::Verb;
 
 impl Session {
     /// Returns whether manually acknowledged deliveries from a queue can be resumed on this

@@ -7,15 +7,13 @@ use alloc::vec::Vec;
 
 use warren_amqp::limits::SHORT_STRING_MAX;
 use warren_amqp::{ReplyCode, ToClient, connection};
+use warren_model::{ChannelKey, Exception, Instant};
+use warren_queue::ShardInput;
+use warren_topology::{Action, Request};
 
 use super::confirm::ConfirmWatch;
 use super::origin::Origin;
 use super::{MetadataRequest, Session, SessionOutput, State, Waiting, deliver};
-use crate::error::Exception;
-use crate::identity::ChannelKey;
-use crate::queue::ShardInput;
-use crate::time::Instant;
-use crate::topology::{Action, Request};
 
 /// Queue deletions that must finish before a channel or connection closes.
 ///
@@ -253,7 +251,7 @@ impl Session {
         for (shard, queue) in core::mem::take(&mut self.used_queues).into_parts() {
             let input = if may_claim {
                 ShardInput::Disconnect { connection, queue }
-            } else if self.is_internal {
+            } else if self.options.is_internal {
                 ShardInput::DetachInternal { connection, queue }
             } else {
                 ShardInput::Detach { connection, queue }

@@ -3,9 +3,9 @@
 use alloc::collections::VecDeque;
 
 use warren_amqp::{ToClient, basic};
+use warren_model::spare_capacity::SpareCapacity;
 
 use super::Session;
-use crate::spare_capacity::SpareCapacity;
 
 /// A channel's unconfirmed publishes.
 ///
@@ -17,7 +17,7 @@ use crate::spare_capacity::SpareCapacity;
 /// [`Shard::committed`] responds after the fsync. Consecutive publishes with the same result share
 /// one `basic.ack` or `basic.nack` with `multiple` set.
 ///
-/// [`Shard::committed`]: crate::queue::Shard::committed
+/// [`Shard::committed`]: warren_queue::Shard::committed
 #[derive(Debug)]
 pub(super) struct Confirms {
     /// Internal sequence number of the client's first publish.

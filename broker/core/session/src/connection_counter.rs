@@ -1,9 +1,8 @@
 //! The interface through which a session enforces node-wide limits on connections, channels and
 //! stored bytes.
 
-use crate::error::Exception;
-use crate::identity::QueueId;
-use crate::topology::{Identity, OpenConnections, SubscriberCopies};
+use warren_model::{Exception, QueueId};
+use warren_topology::{Identity, OpenConnections, SubscriberCopies};
 
 /// A request to reserve storage quota in a virtual host, for one message or a whole transaction.
 pub struct SpaceRequest<'a> {

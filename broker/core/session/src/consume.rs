@@ -7,6 +7,13 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 
 use warren_amqp::{ReplyCode, ToClient, basic, queue};
+use warren_model::{ClaimToken, ConnectionId, ConsumerKey, Exception, QueueId, ShardId};
+use warren_queue::limits::{DELIVERY_CREDIT_MIN_BYTES, STREAM_CONSUMERS};
+use warren_queue::{
+    Claim, ClaimantAction, ClaimantRequest, Event, GotMessage, QueueKind, ShardInput,
+    SubscribeError,
+};
+use warren_topology::{QueueRecord, Topology, Verb};
 
 use super::channel::Channel;
 use super::claims::{new_token, refuse_claim, send_identity};
@@ -14,17 +21,9 @@ use super::consume_arguments::{ConsumeRequest, check_arguments, exclusive_use, n
 use super::deliver::return_delivery;
 use super::direct_reply::DIRECT_REPLY_TO;
 use super::{Origin, Session, SessionContext, SessionOutput, Waiting, base64url};
-use crate::error::Exception;
-use crate::identity::{ClaimToken, ConnectionId, ConsumerKey, QueueId, ShardId};
 use crate::limits::{
-    CONSUMERS_PER_CHANNEL, CONSUMERS_PER_CONNECTION, DELIVERY_CREDIT_MIN_BYTES,
-    DELIVERY_CREDIT_MIN_MESSAGES, STREAM_CONSUMERS,
+    CONSUMERS_PER_CHANNEL, CONSUMERS_PER_CONNECTION, DELIVERY_CREDIT_MIN_MESSAGES,
 };
-use crate::queue::{
-    Claim, ClaimantAction, ClaimantRequest, Event, GotMessage, QueueKind, ShardInput,
-    SubscribeError,
-};
-use crate::topology::{QueueRecord, Topology, Verb};
 
 /// The session's side of a consumer.
 #[derive(Debug)]

@@ -6,12 +6,12 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use warren_amqp::{ReplyCode, Table, Value, basic, limits};
+use warren_model::Exception;
+use warren_model::time::interval_millis;
+use warren_queue::{QueueKind, QueueSettings, StreamOffset, StreamSubscription, Subscription};
 
 use super::prefetch::Prefetch;
-use crate::error::Exception;
 use crate::limits::STREAM_FILTERS;
-use crate::queue::{QueueKind, QueueSettings, StreamOffset, StreamSubscription, Subscription};
-use crate::time::interval_millis;
 
 /// Supported `basic.consume` arguments and the queue types that accept them. As in RabbitMQ, they
 /// are rejected on other queue types, while unknown arguments are ignored.

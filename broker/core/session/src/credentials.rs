@@ -7,15 +7,13 @@ use alloc::vec::Vec;
 use core::mem::discriminant;
 
 use warren_amqp::{ReplyCode, ToClient, connection};
+use warren_model::{Exception, Instant, Secret};
+use warren_topology::{Identity, Topology};
 
 use super::output::{Login, LoginRequest};
 use super::route_cache::RouteCache;
 use super::{Origin, Session, SessionOutput, State, Waiting};
-use crate::error::Exception;
 use crate::limits::RENEWAL_GRACE_MILLIS;
-use crate::secret::Secret;
-use crate::time::Instant;
-use crate::topology::{Identity, Topology};
 
 /// The result of a successful login.
 #[derive(Debug, Clone, PartialEq, Eq)]

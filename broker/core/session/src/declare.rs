@@ -7,6 +7,9 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use warren_amqp::{ReplyCode, Table, ToClient, ToServer, exchange, limits, queue};
+use warren_model::Exception;
+use warren_queue::DeleteConditions;
+use warren_topology::{Action, Bind, ExchangeDeclaration, Outcome, QueueDeclaration, Request};
 
 use super::consume::{Consumer, count_field};
 use super::direct_reply::is_reply_name;
@@ -14,9 +17,6 @@ use super::{
     MetadataAnswer, MetadataRequest, Origin, Session, SessionContext, SessionOutput, Waiting,
     base64url,
 };
-use crate::error::Exception;
-use crate::queue::DeleteConditions;
-use crate::topology::{Action, Bind, ExchangeDeclaration, Outcome, QueueDeclaration, Request};
 
 /// What to send to the client once the metadata request completes.
 #[derive(Debug)]

@@ -5,6 +5,9 @@ use alloc::format;
 
 use warren_amqp::delivery::{Content, encode_deliver, encode_get_ok};
 use warren_amqp::{ReplyCode, ToClient, basic};
+use warren_model::{ChannelKey, ConsumerKey, Exception, QueueId, ShardId};
+use warren_queue::{Delivery, GotMessage, PositionRange, Settlement};
+use warren_topology::QueueRecord;
 
 use super::channel::Channel;
 use super::claims::send_identity;
@@ -14,10 +17,6 @@ use super::prefetch::DeferredDelivery;
 use super::trace::{MessageView, Tracing};
 use super::unacked::{HeldDelivery, ReceivedBy};
 use super::{Origin, Session, SessionOutput, Waiting};
-use crate::error::Exception;
-use crate::identity::{ChannelKey, ConsumerKey, QueueId, ShardId};
-use crate::queue::{Delivery, GotMessage, PositionRange, Settlement};
-use crate::topology::QueueRecord;
 
 impl Session {
     /// Sends `basic.get-ok`.
@@ -100,7 +99,7 @@ impl Session {
         };
         if channel.is_full() && consumer.shares_prefetch {
             channel.deferred.push_back(deferred);
-            self.may_have_deferred = true;
+            self.full_channels.note_deferred();
         } else {
             let sender = Sender {
                 consumer,
@@ -112,7 +111,9 @@ impl Session {
                 self.grants_due.push(serial);
             }
         }
-        self.may_have_full_channel |= channel.is_full();
+        if channel.is_full() {
+            self.full_channels.note_full();
+        }
     }
 
     /// Sends deferred deliveries up to the channel's prefetch limit. If capacity remains, unpauses
@@ -139,7 +140,7 @@ impl Session {
             }
         }
         if channel.is_full() {
-            self.may_have_full_channel = true;
+            self.full_channels.note_full();
         } else if let Some(serial) = channel.paused.pop_next() {
             self.resume_consumer(serial, out);
         }

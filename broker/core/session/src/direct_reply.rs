@@ -14,12 +14,11 @@ use core::fmt::{self, Debug, Formatter};
 use bytes::Bytes;
 use warren_amqp::delivery::{Content, encode_deliver};
 use warren_amqp::{ReplyCode, ToClient, basic, queue};
+use warren_model::command::Message;
+use warren_model::{ConnectionId, Exception};
 
 use super::consume::{check_unused, consumer_tag};
 use super::{Origin, Session, SessionContext, SessionOutput, base64url};
-use crate::command::Message;
-use crate::error::Exception;
-use crate::identity::ConnectionId;
 use crate::shard_inputs::Parts;
 
 /// Name of the pseudo-queue.

@@ -4,9 +4,8 @@ use alloc::format;
 use alloc::string::String;
 
 use warren_amqp::ReplyCode;
-
-use crate::error::Exception;
-use crate::limits::EXPIRATION_MILLIS;
+use warren_model::Exception;
+use warren_topology::limits::EXPIRATION_MILLIS;
 
 /// Parses an expiration like RabbitMQ: signs are allowed, spaces are not, and -0 is 0.
 pub(crate) fn parse_expiration(bytes: &[u8]) -> Result<u64, Exception> {

@@ -6,11 +6,11 @@ use warren_amqp::limits::FRAME_OVERHEAD;
 use warren_amqp::{
     Frame, ReplyCode, ToClient, ToServer, connection, decode_frame, decode_whole_publish,
 };
+use warren_model::Exception;
 
 use super::handshake::Handshake;
 use super::origin::Origin;
 use super::{Session, SessionContext, SessionOutput, State};
-use crate::error::Exception;
 
 impl Session {
     /// Processes complete frames from `bytes` and returns the number of bytes consumed.
@@ -23,12 +23,10 @@ impl Session {
         bytes: &[u8],
         out: &mut SessionOutput,
     ) -> usize {
-        if self.is_open() && self.heartbeat_millis > 0 && !bytes.is_empty() {
+        if self.is_open() && self.heartbeat.is_on() && !bytes.is_empty() {
             // RabbitMQ drops an unresponsive connection after slightly more than two heartbeat
             // intervals.
-            self.deadline = context
-                .now
-                .after_millis(self.heartbeat_millis.saturating_mul(3));
+            self.deadline = self.heartbeat.timeout_after(context.now);
         }
         out.reserve(bytes.len());
         let mut taken = 0;

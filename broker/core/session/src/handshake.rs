@@ -9,13 +9,13 @@ use warren_amqp::{
     CLAIM_CAPABILITY, ReplyCode, Table, ToClient, ToServer, Value, connection, limits,
     server_properties,
 };
+use warren_model::{Exception, Instant};
 
 use super::credentials::AuthenticatedUser;
 use super::sasl::{mechanisms, read_response};
+use super::timer::Heartbeat;
 use super::{Capabilities, Notice, Origin, Session, SessionContext, SessionOutput, State, Waiting};
-use crate::error::Exception;
 use crate::limits::{CHANNEL_MAX, FRAME_MAX, FRAME_MIN};
-use crate::time::Instant;
 
 /// The frame that the client must send next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +33,7 @@ impl Session {
             Ok(None) => 0,
             Ok(Some(len)) => {
                 let properties = server_properties(
-                    self.rabbitmq_version,
+                    self.options.rabbitmq_version,
                     "Warren",
                     &["warren.publish_once", CLAIM_CAPABILITY],
                 );
@@ -41,7 +41,10 @@ impl Session {
                     version_major: 0,
                     version_minor: 9,
                     server_properties: Table::new(&properties),
-                    mechanisms: mechanisms(self.certified_user.is_some(), self.passwords),
+                    mechanisms: mechanisms(
+                        self.options.certified_user.is_some(),
+                        self.options.passwords,
+                    ),
                     locales: b"en_US",
                 };
                 out.send(0, &ToClient::ConnectionStart(start));
@@ -134,7 +137,7 @@ impl Session {
         self.client_properties = Arc::from(start_ok.client_properties.as_bytes());
         self.client_table_bytes = self.client_properties.len();
         self.mechanism = start_ok.mechanism.to_string();
-        if self.passwords.excludes(start_ok.mechanism) {
+        if self.options.passwords.excludes(start_ok.mechanism) {
             let why = format!(
                 "the client sent a password with the mechanism {}, which password_mechanisms or tls.login_required excludes",
                 start_ok.mechanism
@@ -145,7 +148,7 @@ impl Session {
         match read_response(
             start_ok.mechanism,
             start_ok.response,
-            self.certified_user.as_ref(),
+            self.options.certified_user.as_ref(),
         ) {
             Some(Some(claim)) => {
                 out.login = Some(claim);
@@ -182,7 +185,7 @@ impl Session {
         let tune = connection::Tune {
             channel_max: CHANNEL_MAX,
             frame_max: FRAME_MAX,
-            heartbeat: self.proposed_heartbeat_secs,
+            heartbeat: self.options.proposed_heartbeat_secs,
         };
         out.send(0, &ToClient::ConnectionTune(tune));
     }
@@ -227,7 +230,7 @@ impl Session {
         }
         self.channel_max = tune_ok.channel_max;
         self.negotiated_frame_max = tune_ok.frame_max;
-        self.heartbeat_millis = u64::from(tune_ok.heartbeat) * 1_000;
+        self.heartbeat = Heartbeat::new(tune_ok.heartbeat);
         self.state = State::Opening(Handshake::Open);
     }
 
@@ -256,8 +259,8 @@ impl Session {
     }
 
     fn start_heartbeats(&mut self, now: Instant) {
-        self.next_heartbeat = now.after_millis(self.heartbeat_millis / 2);
-        self.deadline = now.after_millis(self.heartbeat_millis.saturating_mul(3));
+        self.heartbeat.schedule(now);
+        self.deadline = self.heartbeat.timeout_after(now);
     }
 }
 

@@ -14,11 +14,11 @@
 use alloc::format;
 
 use warren_amqp::{ReplyCode, Table, Value};
+use warren_model::Exception;
+use warren_model::command::PublishNumber;
+use warren_topology::{Identity, Topology};
 
 use super::publish_once::parse_id;
-use crate::command::PublishNumber;
-use crate::error::Exception;
-use crate::topology::{Identity, Topology};
 
 /// The `channel.open` option that preserves each message's exchange and routing key.
 pub const KEEP_ADDRESSES: &str = "warren-keep-addresses";

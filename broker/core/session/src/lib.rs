@@ -11,6 +11,29 @@
 //! Methods are handled in order. When one needs a response from a shard or the metadata, the
 //! session *waits*: it reads no frames until the response arrives, but still sends deliveries and
 //! confirms. Publishes and acknowledgements never wait for a response.
+//!
+//! # Order of calls
+//!
+//! Each state machine has a single owner, which forwards its outputs to the others. A persistent
+//! message takes this path:
+//!
+//! 1. [`Session::receive`] decodes the bytes of a connection, and routes the publish with a snapshot of the [`Topology`].
+//! 2. [`SessionOutput::next_shard_inputs`] returns the inputs for each shard. The owner of the shard calls
+//!    [`Shard::tick`](warren_queue::Shard::tick) with the time, and then [`Shard::handle`](warren_queue::Shard::handle).
+//! 3. [`Shard::take_entry`](warren_queue::Shard::take_entry) returns the commands for the log. After their commit,
+//!    [`Shard::committed`](warren_queue::Shard::committed) enqueues the message and delivers it.
+//! 4. [`Session::handle_shard_event`] turns the shard's events into confirms and deliveries.
+//!
+//! A declaration goes from the session to [`Topology::prepare`]. Its caller logs and [applies](Topology::apply) the
+//! changes, and answers with [`Session::handle_metadata_answer`].
+
+#![no_std]
+
+extern crate alloc;
+#[cfg(test)]
+extern crate std;
+
+pub mod limits;
 
 // The connection and its channels.
 mod blocked;
@@ -18,6 +41,7 @@ mod channel;
 mod close;
 mod connection_counter;
 mod frames;
+mod options;
 mod origin;
 mod output;
 mod timer;
@@ -58,6 +82,10 @@ mod unacked;
 mod statistics;
 mod trace;
 
+// The dead-letter router, and the batches in which it and sessions publish to shards.
+pub mod dead_letter;
+mod shard_inputs;
+
 // Helpers.
 mod base64url;
 mod number_map;
@@ -71,8 +99,6 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::num::NonZeroU32;
 
-use warren_amqp::RabbitMqVersion;
-
 pub use blocked::VHOST_FULL;
 pub use connection_counter::{ConnectionCounter, SpaceAnswer, SpaceRequest};
 pub use credentials::AuthenticatedUser;
@@ -80,6 +106,7 @@ pub use direct_reply::{DirectReply, ReplyAddress};
 pub(crate) use expiration::parse_expiration;
 pub use keep_addresses::{ALL_REDELIVERED, KEEP_ADDRESSES, REDELIVERED_HEADER};
 pub use misrouted::Misrouted;
+pub use options::SessionOptions;
 pub use output::{
     Counts, Login, LoginRequest, MESSAGE_SIZES, MetadataAnswer, MetadataRequest, Notice,
     SessionOutput,
@@ -94,16 +121,13 @@ pub use statistics::{
 
 pub use trace::{TraceContext, TraceEvent, TraceOutcome, TracedMessage};
 
-use crate::error::Exception;
-use crate::identity::{ConnectionId, ShardId};
-use crate::limits::{
-    DELIVERY_CREDIT_MESSAGES, FRAME_MAX_BEFORE_OPEN, HANDSHAKE_MILLIS, HEARTBEAT_SECS,
-    MessageLimits, UNCONFIRMED_PUBLISHES,
-};
-use crate::queue::Event;
-use crate::spare_capacity::SpareCapacity;
-use crate::time::Instant;
-use crate::topology::{Identity, Topology};
+use warren_model::spare_capacity::SpareCapacity;
+use warren_model::{ConnectionId, Exception, Instant, ShardId};
+use warren_queue::Event;
+use warren_queue::limits::DELIVERY_CREDIT_MESSAGES;
+use warren_topology::{Identity, Topology};
+
+use crate::limits::{FRAME_MAX_BEFORE_OPEN, HANDSHAKE_MILLIS, UNCONFIRMED_PUBLISHES};
 use blocked::Alarm;
 use channel::Channel;
 use close::Deletions;
@@ -112,7 +136,9 @@ use consume::Consumer;
 use handshake::Handshake;
 use number_map::NumberMap;
 use origin::Origin;
+use prefetch::FullChannels;
 use route_cache::RouteCache;
+use timer::Heartbeat;
 use trace::Tracing;
 use used_queues::UsedQueues;
 
@@ -182,6 +208,7 @@ enum Waiting {
 #[derive(Debug)]
 pub struct Session {
     id: ConnectionId,
+    options: SessionOptions,
     state: State,
     waiting: Option<Waiting>,
     deadline: Instant,
@@ -190,15 +217,7 @@ pub struct Session {
     client_properties: Arc<[u8]>,
     /// See [`Self::client_table_bytes`].
     client_table_bytes: usize,
-    /// False if no channel has deferred deliveries.
-    may_have_deferred: bool,
-    /// False if no channel is at its prefetch limit with an unpaused consumer.
-    may_have_full_channel: bool,
-    /// Earliest time of the next [`Self::check_full_channels`].
-    next_channel_check: Instant,
     mechanism: String,
-    /// User name from the client certificate.
-    certified_user: Option<Arc<str>>,
     identity: Identity,
     /// Expiry of the credentials.
     expires: Option<Instant>,
@@ -207,19 +226,11 @@ pub struct Session {
     frame_max: u32,
     /// Frame size limit after `connection.open`.
     negotiated_frame_max: u32,
-    /// Heartbeat interval in milliseconds, or 0 without heartbeats.
-    heartbeat_millis: u64,
-    next_heartbeat: Instant,
     channels: NumberMap<u16, Channel>,
     consumers: NumberMap<u32, Consumer>,
     last_serial: u32,
     /// Bytes of partially received messages across all channels.
     unfinished_bytes: u64,
-    message_limits: MessageLimits,
-    /// Heartbeat interval in `connection.tune`, in seconds.
-    proposed_heartbeat_secs: u16,
-    passwords: PasswordMechanisms,
-    rabbitmq_version: RabbitMqVersion,
     /// Unconfirmed publishes on all channels.
     unconfirmed: u64,
     /// Bytes of uncommitted publishes across all channels.
@@ -235,6 +246,8 @@ pub struct Session {
     confirms_due: Vec<u16>,
     /// Queues that may hold messages or consumers of this connection.
     used_queues: UsedQueues,
+    full_channels: FullChannels,
+    heartbeat: Heartbeat,
     /// Shards that have not answered the last `claim.sync`.
     syncing_shards: usize,
     /// Size of the pending resume request, if any.
@@ -242,10 +255,6 @@ pub struct Session {
     owns_queues: bool,
     /// Set once any channel uses `PublishOptions`. Until then, publishes skip looking them up.
     has_publish_options: bool,
-    /// See [`Self::with_mover`].
-    is_mover: bool,
-    /// See [`Self::with_internal_client`].
-    is_internal: bool,
     /// Number of channels that have published.
     publishers: usize,
     confirm_watch: ConfirmWatch,
@@ -256,36 +265,27 @@ pub struct Session {
 
 impl Session {
     /// Creates the session of a connection that was accepted at `now`.
-    pub fn new(id: ConnectionId, now: Instant) -> Self {
+    pub fn new(id: ConnectionId, now: Instant, options: SessionOptions) -> Self {
         Self {
             id,
+            options,
             state: State::Opening(Handshake::Header),
             waiting: None,
             deadline: now.after_millis(HANDSHAKE_MILLIS),
             capabilities: Capabilities::default(),
             client_properties: Arc::default(),
             client_table_bytes: 0,
-            may_have_deferred: false,
-            may_have_full_channel: false,
-            next_channel_check: now,
             mechanism: String::new(),
-            certified_user: None,
             identity: Identity::User(Arc::from("")),
             expires: None,
             vhost: Arc::from(""),
             channel_max: 0,
             frame_max: FRAME_MAX_BEFORE_OPEN,
             negotiated_frame_max: FRAME_MAX_BEFORE_OPEN,
-            heartbeat_millis: 0,
-            next_heartbeat: now,
             channels: NumberMap::new(),
             consumers: NumberMap::new(),
             last_serial: 0,
             unfinished_bytes: 0,
-            message_limits: MessageLimits::default(),
-            proposed_heartbeat_secs: HEARTBEAT_SECS,
-            passwords: PasswordMechanisms::ALL,
-            rabbitmq_version: RabbitMqVersion::default(),
             unconfirmed: 0,
             uncommitted_bytes: 0,
             alarm: Alarm::default(),
@@ -294,12 +294,12 @@ impl Session {
             is_memory_scarce: false,
             confirms_due: Vec::new(),
             used_queues: UsedQueues::default(),
+            full_channels: FullChannels::new(now),
+            heartbeat: Heartbeat::new(0),
             syncing_shards: 0,
             claim_bytes: 0,
             owns_queues: false,
             has_publish_options: false,
-            is_mover: false,
-            is_internal: false,
             publishers: 0,
             confirm_watch: ConfirmWatch::Off,
             routes: RouteCache::new(),
@@ -315,67 +315,6 @@ impl Session {
     /// Name of the virtual host, empty before `connection.open`.
     pub fn vhost(&self) -> &Arc<str> {
         &self.vhost
-    }
-
-    /// Sets the maximum sizes of a message.
-    #[must_use]
-    pub fn with_message_limits(self, message_limits: MessageLimits) -> Self {
-        Self {
-            message_limits,
-            ..self
-        }
-    }
-
-    /// Enables [`KEEP_ADDRESSES`] on all channels and accepts any `user-id`, regardless of the
-    /// user's tags. Only for internal clients that republish stored messages.
-    #[must_use]
-    pub fn with_mover(self, is_mover: bool) -> Self {
-        Self { is_mover, ..self }
-    }
-
-    /// Marks the client as internal to the node, such as a shovel. Closing its channel or
-    /// connection doesn't count as a failed delivery, so quorum queues won't drop messages that no
-    /// application has tried to process.
-    #[must_use]
-    pub fn with_internal_client(self, is_internal: bool) -> Self {
-        Self {
-            is_internal,
-            ..self
-        }
-    }
-
-    /// Sets the heartbeat interval to propose, in seconds, or 0 for none. The client has the final
-    /// say.
-    #[must_use]
-    pub fn with_heartbeat(self, proposed_heartbeat_secs: u16) -> Self {
-        Self {
-            proposed_heartbeat_secs,
-            ..self
-        }
-    }
-
-    /// Sets the version that the session announces, which also decides whether `basic.nack` counts as a failed delivery.
-    #[must_use]
-    pub fn with_rabbitmq_version(self, rabbitmq_version: RabbitMqVersion) -> Self {
-        Self {
-            rabbitmq_version,
-            ..self
-        }
-    }
-
-    /// Sets which password or token mechanisms are accepted. Defaults to all.
-    #[must_use]
-    pub fn with_passwords(self, passwords: PasswordMechanisms) -> Self {
-        Self { passwords, ..self }
-    }
-
-    /// Sets the user name from the client certificate, for the mechanism EXTERNAL.
-    #[must_use]
-    pub fn with_certified_user(self, user: Option<Arc<str>>) -> Self {
-        Self {
-            certified_user: user,
-            ..self
-        }
     }
 
     /// Enables tracing for one in `one_in` traces, see [`SessionOutput::traces`].

@@ -7,8 +7,9 @@
 use alloc::string::String;
 use alloc::sync::Arc;
 
+use warren_topology::{ExchangeKind, ExchangeRecord, PERSISTENT};
+
 use super::properties::CheckedProperties;
-use crate::topology::{ExchangeKind, ExchangeRecord, PERSISTENT};
 
 /// The address of a message that was meant for a queue but matched none.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::cell::Cell;
 
-use crate::spare_capacity::SpareCapacity;
+use warren_model::spare_capacity::SpareCapacity;
 
 /// Entries sorted by number.
 ///

@@ -5,24 +5,23 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use warren_amqp::{ReplyCode, ToClient};
+use warren_model::{ConnectionId, Secret, ShardId};
+use warren_queue::{DeleteConditions, ShardInput};
+use warren_topology::{Identity, Outcome, Request};
 
 use super::ChannelCounters;
 use super::direct_reply::{DirectReply, ReplyAddress};
 use super::misrouted::Misrouted;
 use super::trace::TraceEvent;
-use crate::identity::{ConnectionId, ShardId};
 use crate::limits::{OUTPUT_BYTES, ROUTING_COST_OF_TURN};
-use crate::queue::{DeleteConditions, ShardInput};
-use crate::secret::Secret;
 use crate::shard_inputs::ShardInputs;
-use crate::topology::{Identity, Outcome, Request};
 
 /// Credentials to check. The result goes to [`super::Session::handle_login_result`].
 #[derive(Debug, Clone)]
 pub enum LoginRequest {
     /// User name and password.
     Password(Login),
-    /// User name of a verified client certificate, see [`super::Session::with_certified_user`].
+    /// User name of a verified client certificate, see [`crate::SessionOptions::certified_user`].
     Certificate(Arc<str>),
 }
 

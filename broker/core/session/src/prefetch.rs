@@ -16,17 +16,15 @@ use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Unbounded};
 
 use warren_amqp::{ReplyCode, ToClient, basic};
+use warren_model::spare_capacity::SpareCapacity;
+use warren_model::{ConsumerKey, Exception, Instant, ShardId};
+use warren_queue::{Delivery, ShardInput};
 
 use super::channel::Channel;
 use super::consume::Reply;
 use super::deliver::return_delivery;
 use super::{Origin, Session, SessionOutput, Waiting};
-use crate::error::Exception;
-use crate::identity::{ConsumerKey, ShardId};
 use crate::limits::FULL_CHANNEL_MILLIS;
-use crate::queue::{Delivery, ShardInput};
-use crate::spare_capacity::SpareCapacity;
-use crate::time::Instant;
 
 /// Prefetch limits of a channel. 0 is unlimited.
 #[derive(Debug, Clone, Copy, Default)]
@@ -144,15 +142,50 @@ impl Channel {
     }
 }
 
+/// Remembers whether any channel has reached its prefetch limit, so that the session rarely has to scan its channels.
+#[derive(Debug)]
+pub(super) struct FullChannels {
+    /// False if no channel has deferred deliveries.
+    may_have_deferred: bool,
+    /// False if no channel is at its prefetch limit with an unpaused consumer.
+    may_have_full: bool,
+    next_check: Instant,
+}
+
+impl FullChannels {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            may_have_deferred: false,
+            may_have_full: false,
+            next_check: now,
+        }
+    }
+
+    #[inline]
+    pub(super) fn note_deferred(&mut self) {
+        self.may_have_deferred = true;
+    }
+
+    #[inline]
+    pub(super) fn note_full(&mut self) {
+        self.may_have_full = true;
+    }
+
+    /// Returns when [`Session::check_full_channels`] next has work to do.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.may_have_full.then_some(self.next_check)
+    }
+}
+
 impl Session {
     /// Returns the total size of messages held back by channel-wide prefetch limits.
     pub fn deferred_bytes(&mut self) -> usize {
-        if !self.may_have_deferred {
+        if !self.full_channels.may_have_deferred {
             return 0;
         }
         let channels = self.channels.iter();
         let bytes = channels.map(|(_, channel)| channel.deferred.bytes).sum();
-        self.may_have_deferred = bytes > 0;
+        self.full_channels.may_have_deferred = bytes > 0;
         bytes
     }
 
@@ -169,11 +202,11 @@ impl Session {
     /// Pauses the consumers of each full channel that, since the last check, has sent nothing or
     /// has not caught up on the deliveries deferred at that time.
     pub(super) fn check_full_channels(&mut self, now: Instant, out: &mut SessionOutput) {
-        if !self.may_have_full_channel || now < self.next_channel_check {
+        if !self.full_channels.may_have_full || now < self.full_channels.next_check {
             return;
         }
-        self.may_have_full_channel = false;
-        self.next_channel_check = now.after_millis(FULL_CHANNEL_MILLIS);
+        self.full_channels.may_have_full = false;
+        self.full_channels.next_check = now.after_millis(FULL_CHANNEL_MILLIS);
         let full = self
             .channels
             .iter()
@@ -190,7 +223,7 @@ impl Session {
                 continue;
             }
             channel.deferred.overdue = channel.deferred.deliveries.len();
-            self.may_have_full_channel = true;
+            self.full_channels.may_have_full = true;
             // Unpause another consumer, or the active ones could keep the channel full and starve
             // it.
             if let Some(serial) = channel.paused.pop_next() {

@@ -6,17 +6,16 @@ use alloc::vec::Vec;
 
 use warren_amqp::content::CLASS_BASIC;
 use warren_amqp::{DecodeError, Header, PropertyChanges, ReplyCode, Table, Value};
+use warren_model::command::Attributes;
+use warren_model::{Exception, header};
+use warren_topology::{Identity, Routes, Topology};
 
 use super::deduplication_key::deduplication_key;
 use super::direct_reply::DIRECT_REPLY_TO;
 use super::expiration::parse_expiration;
 use super::route_cache::RoutingProperties;
 use super::sender_selected::{BCC, SenderSelected};
-use crate::command::Attributes;
-use crate::error::Exception;
-use crate::header;
 use crate::limits::{ANNOUNCED_BODY_BYTES, CC_BCC_ROUTING_KEYS, MessageLimits};
-use crate::topology::{Identity, Routes, Topology};
 
 /// Properties of a message with a valid content header.
 #[derive(Debug, Clone, Copy)]

@@ -7,6 +7,10 @@ use alloc::vec::Vec;
 
 use warren_amqp::delivery::{Content, encode_return};
 use warren_amqp::{ReplyCode, WholePublish, basic};
+use warren_model::Exception;
+use warren_model::command::{Attributes, Extensions, PublishNumber};
+use warren_queue::Receipt;
+use warren_topology::{Identity, Route, Routes, Topology};
 
 use super::channel::Channel;
 use super::confirm::{ConfirmWatch, Confirms};
@@ -19,12 +23,8 @@ use super::trace::MessageView;
 use super::{
     ChannelCounters, Origin, Session, SessionContext, SessionOutput, SpaceAnswer, SpaceRequest,
 };
-use crate::command::{Attributes, Extensions, PublishNumber};
-use crate::error::Exception;
 use crate::limits::{BODY_GROWTH, UNFINISHED_BYTES};
-use crate::queue::{BatchKind, Receipt};
-use crate::shard_inputs::{Parts, Payload};
-use crate::topology::{Identity, Route, Routes, Topology};
+use crate::shard_inputs::{Parts, Payload, split_into_batches};
 
 /// A message that is being received. A body in a single frame needs no buffer.
 #[derive(Debug, Default)]
@@ -139,7 +139,7 @@ impl Session {
     /// users' messages.
     #[inline]
     fn expected_user(&self) -> Option<&Identity> {
-        if self.is_mover {
+        if self.options.is_mover {
             return None;
         }
         Some(&self.identity)
@@ -181,7 +181,7 @@ impl Session {
         }
         let Ok(content) = CheckedProperties::of(
             publish.header_payload,
-            self.message_limits,
+            self.options.message_limits,
             self.expected_user(),
             context.topology,
         ) else {
@@ -205,7 +205,7 @@ impl Session {
         context: &mut SessionContext<'_>,
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
-        let message_bytes = self.message_limits.body_bytes;
+        let message_bytes = self.options.message_limits.body_bytes;
         let Some(assembly) = self.assembly(number)? else {
             return Ok(());
         };
@@ -242,7 +242,7 @@ impl Session {
     ) -> bool {
         let answer = self.reserve_space(number, header, body_size, context);
         // Block internal clients such as shovels instead of nacking, since they would just retry.
-        let is_internal = self.is_internal;
+        let is_internal = self.options.is_internal;
         let Some(channel) = self.channel(number) else {
             return true;
         };
@@ -282,7 +282,7 @@ impl Session {
         };
         let content = CheckedProperties::of(
             header,
-            self.message_limits,
+            self.options.message_limits,
             self.expected_user(),
             context.topology,
         );
@@ -380,7 +380,8 @@ impl Session {
     /// Limits the memory for incomplete messages on all channels together.
     fn check_unfinished_size(&self) -> Result<(), Exception> {
         // Always allow one maximum-size message.
-        let message = self.message_limits.body_bytes + self.message_limits.header_bytes as u64;
+        let message = self.options.message_limits.body_bytes
+            + self.options.message_limits.header_bytes as u64;
         let limit = UNFINISHED_BYTES.max(message);
         if self.unfinished_bytes <= limit {
             return Ok(());
@@ -428,7 +429,7 @@ impl Session {
         }
         match CheckedProperties::of(
             published.header,
-            self.message_limits,
+            self.options.message_limits,
             self.expected_user(),
             context.topology,
         ) {
@@ -636,7 +637,7 @@ impl Session {
             index: 0,
             // Shovels and moves ack the source once confirmed, so a publish to a just-deleted queue
             // must not be confirmed. Other clients do get that confirm, as in RabbitMQ.
-            needs_queue: self.is_internal && published.mandatory && copies == 1,
+            needs_queue: self.options.is_internal && published.mandatory && copies == 1,
         };
         let batches = if let Some(transaction) = &mut channel.transaction {
             // Shards receive the message after `tx.commit`, so there is no batch to confirm yet.
@@ -842,7 +843,7 @@ fn add_to_batches(
     out: &mut SessionOutput,
 ) -> u16 {
     let mut batches = 0;
-    for (kind, queues) in BatchKind::split(routes, persistent) {
+    for (kind, queues) in split_into_batches(routes, persistent) {
         if let Some(first) = routes.first() {
             out.shards
                 .publish(first.shard, kind, queues, payload, receipt);

@@ -6,10 +6,9 @@
 use alloc::format;
 
 use warren_amqp::ReplyCode;
-
-use crate::command::PublishNumber;
-use crate::error::Exception;
-use crate::limits::REPEATED_PUBLISHES;
+use warren_model::Exception;
+use warren_model::command::PublishNumber;
+use warren_queue::limits::REPEATED_PUBLISHES;
 
 const PREFIX: &str = "warren-publisher=";
 

@@ -8,14 +8,14 @@ use alloc::vec::Vec;
 use core::iter::once;
 
 use warren_amqp::{Properties, ReplyCode, Table};
+use warren_model::Exception;
+use warren_model::command::routing_text;
+use warren_model::spare_capacity::SpareCapacity;
+use warren_topology::{Envelope, Identity, Routes};
 
 use super::properties::CheckedProperties;
 use super::{ExchangeCounts, SessionContext};
-use crate::command::routing_text;
-use crate::error::Exception;
 use crate::limits::{CACHED_ROUTES, CHEAP_ROUTE, QUEUES_PER_CACHED_ROUTE};
-use crate::spare_capacity::SpareCapacity;
-use crate::topology::{Envelope, Identity, Routes};
 
 /// Routes and checked permissions by exchange and routing key, for one version of the topology.
 ///

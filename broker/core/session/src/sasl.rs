@@ -5,9 +5,9 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 
 use warren_amqp::{Table, Value, limits};
+use warren_model::Secret;
 
 use super::{Login, LoginRequest};
-use crate::Secret;
 
 /// Which password or token mechanisms a session accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,13 +1,12 @@
 //! Sender-selected distribution: extra routing keys in the `CC` and `BCC` headers, as in RabbitMQ.
 //!
-//! An exchange matches all of a message's keys at once ([`crate::topology::Envelope`]), so each
+//! An exchange matches all of a message's keys at once ([`warren_topology::Envelope`]), so each
 //! queue gets one copy. The broker strips `BCC` from the message.
 
 use alloc::format;
 
 use warren_amqp::{Array, ReplyCode, Table, Value};
-
-use crate::error::Exception;
+use warren_model::Exception;
 
 pub(super) const BCC: &str = "BCC";
 

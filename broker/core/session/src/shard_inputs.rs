@@ -3,12 +3,13 @@
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use warren_model::command::{Attributes, PublishHead, SharedMessage, add_checksum};
+use warren_model::limits::PRIORITY_BYTES;
+use warren_model::{ChannelKey, QueueId, ShardId};
+use warren_queue::{BatchKind, PositionRange, PublishBatch, Receipt, Settlement, ShardInput};
+use warren_topology::{Logging, Route};
 
-use crate::command::{Attributes, PublishHead, SharedMessage, add_checksum};
-use crate::identity::{ChannelKey, QueueId, ShardId};
-use crate::limits::{COPIED_MESSAGE_BYTES, PRIORITY_BYTES, PUBLISH_BATCH_BYTES, SLOT_BYTES};
-use crate::queue::{BatchKind, PositionRange, PublishBatch, Receipt, Settlement, ShardInput};
-use crate::topology::{Logging, Route};
+use crate::limits::{COPIED_MESSAGE_BYTES, PUBLISH_BATCH_BYTES, SLOT_BYTES};
 
 /// Enough bytes for the head and trailer of a typical publish command.
 const COMMAND_OVERHEAD: usize = 96;
@@ -56,29 +57,27 @@ impl OpenBatch {
     }
 }
 
-impl BatchKind {
-    fn of(logging: Logging, persistent: bool) -> Self {
-        match logging {
-            Logging::Nothing => Self::Transient,
-            Logging::Persistent if !persistent => Self::BehindLogged,
-            Logging::Persistent | Logging::Everything => Self::Logged,
-        }
+fn batch_kind(logging: Logging, persistent: bool) -> BatchKind {
+    match logging {
+        Logging::Nothing => BatchKind::Transient,
+        Logging::Persistent if !persistent => BatchKind::BehindLogged,
+        Logging::Persistent | Logging::Everything => BatchKind::Logged,
     }
+}
 
-    /// Groups `routes` by batch kind, with the queues of each group.
-    #[inline]
-    pub(crate) fn split(
-        routes: &[Route],
-        persistent: bool,
-    ) -> impl Iterator<Item = (Self, impl Iterator<Item = QueueId>)> {
-        Self::ALL.into_iter().filter_map(move |kind| {
-            let queues = routes
-                .iter()
-                .filter(move |route| Self::of(route.logging, persistent) == kind);
-            let has_queues = queues.clone().next().is_some();
-            has_queues.then(|| (kind, queues.map(|route| route.queue)))
-        })
-    }
+/// Groups `routes` by batch kind, with the queues of each group.
+#[inline]
+pub(crate) fn split_into_batches(
+    routes: &[Route],
+    persistent: bool,
+) -> impl Iterator<Item = (BatchKind, impl Iterator<Item = QueueId>)> {
+    BatchKind::ALL.into_iter().filter_map(move |kind| {
+        let queues = routes
+            .iter()
+            .filter(move |route| batch_kind(route.logging, persistent) == kind);
+        let has_queues = queues.clone().next().is_some();
+        has_queues.then(|| (kind, queues.map(|route| route.queue)))
+    })
 }
 
 /// Parts of a message before they are encoded.
@@ -387,17 +386,5 @@ impl InputList {
     fn finish(mut self) -> (ShardId, Vec<ShardInput>) {
         self.close_batch();
         (self.shard, self.inputs)
-    }
-}
-
-impl Receipt {
-    /// Merges a receipt that directly follows this one. Returns false if it does not.
-    fn extend(&mut self, next: Self) -> bool {
-        let follows = self.channel == next.channel
-            && self.needs_queue == next.needs_queue
-            && self.first + self.len == next.first
-            && u64::from(self.index) + self.len == u64::from(next.index);
-        self.len += if follows { next.len } else { 0 };
-        follows
     }
 }

@@ -4,9 +4,10 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use warren_model::{ConsumerKey, QueueId, ShardId};
+
 use super::channel::Channel;
 use super::{Confirms, Session, State};
-use crate::identity::{ConsumerKey, QueueId, ShardId};
 
 /// Counters of a channel. Their names follow RabbitMQ's `message_stats`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -198,7 +199,7 @@ impl Session {
             state: self.connection_state(),
             frame_max: self.negotiated_frame_max,
             channel_max: self.channel_max,
-            heartbeat_secs: self.heartbeat_millis / 1_000,
+            heartbeat_secs: self.heartbeat.interval_secs(),
             channels: self
                 .channels
                 .iter()

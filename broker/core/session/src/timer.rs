@@ -1,25 +1,59 @@
 //! Heartbeats and deadlines.
 
+use warren_model::Instant;
+
 use super::close::Departure;
 use super::{Notice, Session, SessionOutput, State, Waiting};
 use crate::limits::CLOSE_MILLIS;
-use crate::time::Instant;
+
+/// The negotiated heartbeat interval, and when the next heartbeat is due.
+#[derive(Debug)]
+pub(super) struct Heartbeat {
+    /// Zero if heartbeats are off.
+    interval_millis: u64,
+    next_send: Instant,
+}
+
+impl Heartbeat {
+    pub(super) fn new(interval_secs: u16) -> Self {
+        Self {
+            interval_millis: u64::from(interval_secs) * 1_000,
+            next_send: Instant(0),
+        }
+    }
+
+    pub(super) fn interval_secs(&self) -> u64 {
+        self.interval_millis / 1_000
+    }
+
+    pub(super) fn is_on(&self) -> bool {
+        self.interval_millis > 0
+    }
+
+    /// Schedules the next heartbeat. Like RabbitMQ, we send two per interval.
+    pub(super) fn schedule(&mut self, now: Instant) {
+        self.next_send = now.after_millis(self.interval_millis / 2);
+    }
+
+    /// Returns when a client that was last heard from at `now` counts as unresponsive.
+    pub(super) fn timeout_after(&self, now: Instant) -> Instant {
+        now.after_millis(3 * self.interval_millis)
+    }
+}
 
 impl Session {
     /// Returns when [`Self::tick`] should next be called.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let beats = self.is_open() && self.heartbeat_millis > 0;
+        let beats = self.is_open() && self.heartbeat.is_on();
         match self.state {
             State::Closed | State::Left => None,
             State::Running => {
-                let beat = beats.then(|| self.deadline.min(self.next_heartbeat));
+                let beat = beats.then(|| self.deadline.min(self.heartbeat.next_send));
                 let deletions = match &self.waiting {
                     Some(Waiting::Deletions(it)) => Some(it.deadline.unwrap_or(Instant(0))),
                     _ => None,
                 };
-                let check = self
-                    .may_have_full_channel
-                    .then_some(self.next_channel_check);
+                let check = self.full_channels.deadline();
                 let deadlines = [beat, deletions, self.expiry_deadline(), check];
                 deadlines.into_iter().flatten().min()
             }
@@ -30,8 +64,10 @@ impl Session {
     /// Extends the heartbeat deadline. Call this while not reading from the socket, since the
     /// client's heartbeats may be sitting there unread.
     pub fn extend_deadline(&mut self, now: Instant) {
-        if self.is_open() && self.heartbeat_millis > 0 {
-            self.deadline = self.deadline.max(now.after_millis(self.heartbeat_millis));
+        if self.is_open() && self.heartbeat.is_on() {
+            self.deadline = self
+                .deadline
+                .max(now.after_millis(self.heartbeat.interval_millis));
         }
     }
 
@@ -53,7 +89,7 @@ impl Session {
         }
         if now >= self.deadline && self.is_open() && !self.is_reading() {
             // We stopped reading, so the client's heartbeats may be unread. Allow another interval.
-            self.deadline = now.after_millis(self.heartbeat_millis);
+            self.deadline = now.after_millis(self.heartbeat.interval_millis);
         } else if now >= self.deadline {
             // The client is unresponsive, so don't bother sending a close frame.
             out.notices.push(Notice::from(match self.state {
@@ -68,7 +104,7 @@ impl Session {
             self.state = State::Closed;
         } else {
             out.frames.extend_from_slice(&warren_amqp::frame::HEARTBEAT);
-            self.next_heartbeat = now.after_millis(self.heartbeat_millis / 2);
+            self.heartbeat.schedule(now);
         }
     }
 }

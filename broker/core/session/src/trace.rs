@@ -13,12 +13,12 @@ use core::num::NonZeroU32;
 use core::ops::RangeBounds;
 
 use warren_amqp::{Header, Table, Value};
+use warren_model::QueueId;
+use warren_queue::Settlement;
 
 use super::SessionOutput;
 use super::direct_reply::DIRECT_REPLY_TO;
-use crate::identity::QueueId;
 use crate::limits::{OPEN_SPANS, TRACESTATE_BYTES};
-use crate::queue::Settlement;
 
 /// Trace context from the headers of a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -112,7 +112,7 @@ pub(super) struct MessageView<'a> {
 
 impl<'a> MessageView<'a> {
     /// Returns the view of a message that is sent to a client.
-    pub(super) fn sent(message: &'a crate::Message) -> Self {
+    pub(super) fn sent(message: &'a warren_model::Message) -> Self {
         // The header was valid when the message was published.
         let headers =
             Header::decode(message.header()).and_then(|header| header.properties.headers());

@@ -17,17 +17,16 @@ use alloc::format;
 use alloc::sync::Arc;
 
 use warren_amqp::{ReplyCode, ToClient, tx};
+use warren_model::{Exception, QueueId};
+use warren_queue::Receipt;
+use warren_topology::{Routes, Topology};
 
 use super::confirm::Confirms;
 use super::properties::CheckedProperties;
 use super::publish::{PublishContext, PublishedMessage};
 use super::{Origin, Session, SessionContext, SessionOutput, SpaceAnswer, SpaceRequest, Waiting};
-use crate::error::Exception;
-use crate::identity::QueueId;
 use crate::limits::TRANSACTION_BYTES;
-use crate::queue::Receipt;
 use crate::shard_inputs::{bytes_per_queue, is_shared};
-use crate::topology::{Routes, Topology};
 
 /// Estimated per-shard memory overhead of a publish, assuming it needs its own batch.
 const BATCH_OVERHEAD: u64 = 256;

@@ -6,9 +6,10 @@
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
+use warren_model::{ChannelKey, QueueId, ShardId};
+use warren_queue::{PositionRange, Settlement};
+
 use super::SessionOutput;
-use crate::identity::{ChannelKey, QueueId, ShardId};
-use crate::queue::{PositionRange, Settlement};
 
 /// Settled runs tolerated in the middle of the list before compacting it, which moves the other
 /// runs.
@@ -485,11 +486,13 @@ fn add_uncommitted(uncommitted: &mut Vec<(Run, Settlement)>, taken: Run, settlem
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::identity::ConnectionId;
     use alloc::collections::BTreeMap;
     use alloc::vec::Vec;
+
     use proptest::prelude::*;
+    use warren_model::ConnectionId;
+
+    use super::*;
 
     const CHANNEL: ChannelKey = ChannelKey {
         connection: ConnectionId(1),
@@ -524,7 +527,7 @@ mod tests {
         let mut positions = Vec::new();
         while let Some((_, inputs)) = out.next_shard_inputs() {
             for input in inputs {
-                let crate::queue::ShardInput::Settle { ranges, .. } = input else {
+                let warren_queue::ShardInput::Settle { ranges, .. } = input else {
                     panic!("{input:?}")
                 };
                 positions.extend(

@@ -2,7 +2,8 @@
 
 use alloc::collections::BTreeSet;
 
-use crate::identity::{QueueId, ShardId};
+use warren_model::{QueueId, ShardId};
+
 use crate::limits::TRACKED_QUEUES;
 
 /// The queues that a connection has used. Falls back to tracking whole shards beyond

@@ -3,11 +3,12 @@
 mod session;
 
 use allocation_counter::measure;
-use session::{BATCH, batch, open, sent};
 use warren_amqp::content::encode_header;
 use warren_amqp::{BasicProperties, Table, ToServer, basic, queue};
-use warren_core::session::Session;
-use warren_core::{ConnectionId, Instant};
+use warren_model::{ConnectionId, Instant};
+use warren_session::{Session, SessionOptions};
+
+use session::{BATCH, batch, open, sent};
 
 const BODY: [u8; 16] = [7; 16];
 
@@ -102,6 +103,8 @@ fn session_keeps_no_long_route() {
     broker.output.routing_cost = 0;
     broker.receive(&[]);
     assert_eq!(sent(&mut broker), (1, 3));
-    let freed = measure(|| broker.session = Session::new(ConnectionId(1), Instant(0)));
+    let freed = measure(|| {
+        broker.session = Session::new(ConnectionId(1), Instant(0), SessionOptions::default())
+    });
     assert!(-freed.bytes_current < 8_192, "{freed:?}");
 }

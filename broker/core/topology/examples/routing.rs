@@ -1,4 +1,4 @@
-//! Measures routing and changes of a large topology: `cargo run --release -p warren-core --example routing`.
+//! Measures routing and changes of a large topology: `cargo run --release -p warren-topology --example routing`.
 //!
 //! Each lookup goes to a different queue, so that the CPU's caches do not distort the measurements. The
 //! example prints the mean of the fastest of 20 rounds, which other programs disturbed least.
@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use warren_amqp::{Properties, Table, TableBuilder};
-use warren_core::ConnectionId;
-use warren_core::limits::TopologyLimits;
-use warren_core::topology::{
+use warren_model::ConnectionId;
+use warren_topology::limits::TopologyLimits;
+use warren_topology::{
     Action, Bind, Envelope, Identity, QueueDeclaration, Request, Routes, Topology,
 };
 

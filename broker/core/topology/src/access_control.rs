@@ -9,6 +9,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use warren_amqp::ReplyCode;
+use warren_model::Exception;
 
 use super::Topology;
 use super::permission_records::Permission;
@@ -16,7 +17,6 @@ use super::records::{ExchangeKind, QueueRecord};
 use super::token::TokenIdentity;
 use super::users::{User, UserLimits};
 use super::vhost::Vhost;
-use crate::Exception;
 
 /// The user on whose behalf a request is made.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -26,6 +26,8 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use warren_model::encoding::bit_if;
+
 use super::change::{ChangeError, Reader, kind, put_arguments, put_name};
 use super::migration::{MigrationRecord, MigrationStage};
 use super::pattern::{Pattern, PatternError};
@@ -34,7 +36,6 @@ use super::policy::{ApplyTo, Policy};
 use super::records::{VhostLimits, VhostRecord};
 use super::shovel::{SecretJson, Shovel};
 use super::users::{HashingAlgorithm, PasswordHash, PreviousPassword, UserLimits, UserRecord};
-use crate::encoding::bit_if;
 
 /// An administrative change.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,6 +7,7 @@ use alloc::vec;
 use core::num::IntErrorKind;
 
 use warren_amqp::Table;
+use warren_model::{ConnectionId, Exception};
 
 use super::Topology;
 use super::access_control::{Resource, Verb};
@@ -22,7 +23,7 @@ use super::records::ExchangeKind;
 use super::request::{Bind, Outcome, Prepared, Request};
 use super::topic;
 use super::vhost::{Vhost, route_to};
-use crate::{ConnectionId, Exception, limits};
+use crate::limits;
 
 impl Topology {
     fn require_binding(&self, request: &Request, to: Entity, bind: &Bind) -> Result<(), Exception> {

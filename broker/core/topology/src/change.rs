@@ -27,11 +27,11 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use warren_model::encoding::bit_if;
+use warren_model::{QueueId, ShardId};
 
 use super::administration_change::AdministrationChange;
 use super::records::{BindingRecord, Destination, ExchangeKind, ExchangeRecord, QueueRecord};
-use crate::encoding::bit_if;
-use crate::{QueueId, ShardId};
 
 /// A change to the topology. Applying one is deterministic and cannot fail.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -103,32 +103,32 @@ pub enum ChangeError {
 /// The tag byte that starts each change. All kinds are listed here so that no number is assigned
 /// twice.
 pub(super) mod kind {
-    pub(in crate::topology) const CREATE_EXCHANGE: u8 = 1;
-    pub(in crate::topology) const DELETE_EXCHANGE: u8 = 2;
-    pub(in crate::topology) const CREATE_QUEUE: u8 = 3;
-    pub(in crate::topology) const DELETE_QUEUE: u8 = 4;
-    pub(in crate::topology) const BIND: u8 = 5;
-    pub(in crate::topology) const UNBIND: u8 = 6;
-    pub(in crate::topology) const QUEUE_IDS: u8 = 7;
-    pub(in crate::topology) const PUT_VHOST: u8 = 8;
-    pub(in crate::topology) const DELETE_VHOST: u8 = 9;
-    pub(in crate::topology) const PUT_USER: u8 = 10;
-    pub(in crate::topology) const DELETE_USER: u8 = 11;
-    pub(in crate::topology) const PUT_PERMISSIONS: u8 = 12;
-    pub(in crate::topology) const DELETE_PERMISSIONS: u8 = 13;
-    pub(in crate::topology) const PUT_TOPIC_PERMISSIONS: u8 = 14;
-    pub(in crate::topology) const DELETE_TOPIC_PERMISSIONS: u8 = 15;
-    pub(in crate::topology) const PUT_POLICY: u8 = 16;
-    pub(in crate::topology) const DELETE_POLICY: u8 = 17;
-    pub(in crate::topology) const PAUSE_QUEUE: u8 = 18;
-    pub(in crate::topology) const PUT_GLOBAL_PARAMETER: u8 = 19;
-    pub(in crate::topology) const DELETE_GLOBAL_PARAMETER: u8 = 20;
-    pub(in crate::topology) const CREATE_AUTO_DELETE_QUEUE: u8 = 21;
-    pub(in crate::topology) const PUT_SHOVEL: u8 = 22;
-    pub(in crate::topology) const DELETE_SHOVEL: u8 = 23;
-    pub(in crate::topology) const DELETE_MIGRATION: u8 = 24;
-    pub(in crate::topology) const RENAME_QUEUE: u8 = 25;
-    pub(in crate::topology) const PUT_MIGRATION: u8 = 26;
+    pub(crate) const CREATE_EXCHANGE: u8 = 1;
+    pub(crate) const DELETE_EXCHANGE: u8 = 2;
+    pub(crate) const CREATE_QUEUE: u8 = 3;
+    pub(crate) const DELETE_QUEUE: u8 = 4;
+    pub(crate) const BIND: u8 = 5;
+    pub(crate) const UNBIND: u8 = 6;
+    pub(crate) const QUEUE_IDS: u8 = 7;
+    pub(crate) const PUT_VHOST: u8 = 8;
+    pub(crate) const DELETE_VHOST: u8 = 9;
+    pub(crate) const PUT_USER: u8 = 10;
+    pub(crate) const DELETE_USER: u8 = 11;
+    pub(crate) const PUT_PERMISSIONS: u8 = 12;
+    pub(crate) const DELETE_PERMISSIONS: u8 = 13;
+    pub(crate) const PUT_TOPIC_PERMISSIONS: u8 = 14;
+    pub(crate) const DELETE_TOPIC_PERMISSIONS: u8 = 15;
+    pub(crate) const PUT_POLICY: u8 = 16;
+    pub(crate) const DELETE_POLICY: u8 = 17;
+    pub(crate) const PAUSE_QUEUE: u8 = 18;
+    pub(crate) const PUT_GLOBAL_PARAMETER: u8 = 19;
+    pub(crate) const DELETE_GLOBAL_PARAMETER: u8 = 20;
+    pub(crate) const CREATE_AUTO_DELETE_QUEUE: u8 = 21;
+    pub(crate) const PUT_SHOVEL: u8 = 22;
+    pub(crate) const DELETE_SHOVEL: u8 = 23;
+    pub(crate) const DELETE_MIGRATION: u8 = 24;
+    pub(crate) const RENAME_QUEUE: u8 = 25;
+    pub(crate) const PUT_MIGRATION: u8 = 26;
 }
 
 // Binding destination tags.

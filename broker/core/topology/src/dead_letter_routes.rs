@@ -4,13 +4,14 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use warren_model::QueueId;
+
 use super::Topology;
 use super::binding::BindingTarget;
 use super::change::Change;
 use super::records::{ExchangeKind, QueueRecord};
 use super::request::{Action, Prepared, Request};
 use super::vhost::Vhost;
-use crate::QueueId;
 use crate::limits::ROUTING_COST;
 
 impl Topology {

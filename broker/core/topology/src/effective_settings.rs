@@ -3,6 +3,7 @@
 use alloc::sync::Arc;
 
 use warren_amqp::Value;
+use warren_model::queue_settings::{DeadLettering, Overflow, QueueKind, QueueSettings};
 
 use super::Topology;
 use super::arguments::lookup;
@@ -13,8 +14,6 @@ use super::queue_arguments::{
 use super::queue_type::QueueType;
 use super::records::QueueRecord;
 use super::vhost::Vhost;
-use crate::limits;
-use crate::queue_settings::{DeadLettering, Overflow, QueueKind, QueueSettings};
 
 /// The default `x-delivery-limit` of quorum queues (RabbitMQ 4.3).
 const DELIVERY_LIMIT: u32 = 20;
@@ -128,7 +127,7 @@ fn with_defaults(
         QueueType::Classic => settings,
         QueueType::Quorum => QueueSettings {
             kind: QueueKind::Quorum,
-            max_priority: limits::QUORUM_PRIORITY_MAX,
+            max_priority: warren_model::limits::QUORUM_PRIORITY_MAX,
             delivery_limit: Some(DELIVERY_LIMIT),
             consumer_timeout,
             ..settings

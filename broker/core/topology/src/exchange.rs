@@ -4,6 +4,7 @@ use alloc::sync::Arc;
 use core::iter::once;
 
 use rpds::RedBlackTreeSetSync;
+use warren_model::stable_hash::hash_bytes;
 
 use super::binding::Binding;
 use super::federation::Downstream;
@@ -14,7 +15,6 @@ use super::records::{ExchangeKind, ExchangeRecord};
 use super::routes::Envelope;
 use super::topic::TopicTree;
 use super::trie::NameMap;
-use crate::stable_hash::hash_bytes;
 
 /// A persistent, ordered set of bindings.
 pub(super) type BindingSet = RedBlackTreeSetSync<Arc<Binding>>;

@@ -11,11 +11,11 @@ use core::hash::{Hash, Hasher};
 
 use rpds::RedBlackTreeMapSync;
 use warren_amqp::{DecodeError, Value};
+use warren_model::stable_hash::{hash_bytes, hash_value, name_hasher};
 
 use super::arguments::lookup;
 use super::binding::Binding;
 use super::routes::Envelope;
-use crate::stable_hash::{hash_bytes, hash_value, name_hasher};
 
 /// Part of a message that a consistent-hash exchange hashes.
 #[derive(Debug, Clone, PartialEq, Eq)]

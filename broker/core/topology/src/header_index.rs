@@ -10,12 +10,12 @@ use alloc::sync::Arc;
 use core::hash::{Hash, Hasher};
 
 use warren_amqp::{Table, Value};
+use warren_model::stable_hash::name_hasher;
 
 use super::binding::Binding;
 use super::exchange::BindingSet;
 use super::headers::{MatchMode, MessageHeaders};
 use super::trie::{Key, Trie};
-use crate::stable_hash::name_hasher;
 
 /// Maximum number of arguments considered when indexing a binding. Each one adds to the cost of
 /// binding and unbinding.

@@ -11,8 +11,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use warren_amqp::{Table, Value};
-
-use crate::value_text::{printable, shown};
+use warren_model::value_text::{printable, shown};
 
 /// The value of `x-match`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -11,16 +11,24 @@
 //! Messages and consumers are not part of the topology. All permission checks are in
 //! `access_control`.
 
+#![no_std]
+
+extern crate alloc;
+#[cfg(test)]
+extern crate std;
+
+pub mod limits;
+
 use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync, VectorSync};
 use warren_amqp::table::TableBuilder;
+use warren_model::queue_settings::QueueKind;
+use warren_model::{ConnectionId, QueueId, ShardId};
 
 use crate::limits::{CONSUMER_TIMEOUT_MILLIS, TopologyLimits};
-use crate::queue_settings::QueueKind;
-use crate::{ConnectionId, QueueId, ShardId};
 
 // Requests and their validation.
 mod administration;
@@ -80,6 +88,7 @@ mod tests;
 pub use access_control::{Identity, OpenConnections, Resource, Verb};
 pub use administration::{Administration, PolicyDeclaration};
 pub use administration_change::AdministrationChange;
+pub use arguments::equivalence::is_inequivalent_declaration;
 pub use arguments::exchange::EXCHANGE_ARGUMENTS;
 pub use change::{Change, ChangeError};
 pub use migration::{MigrationRecord, MigrationStage, QUARANTINE_PREFIX};
@@ -118,7 +127,7 @@ pub const DEFAULT_VHOST: &str = "/";
 const FIRST_UNLOGGED_ID: u32 = 1 << 31;
 
 /// Delivery mode of persistent messages (AMQP 0-9-1, `basic.delivery-mode`).
-pub(crate) const PERSISTENT: u8 = 2;
+pub const PERSISTENT: u8 = 2;
 
 /// The topology of a node.
 #[derive(Debug, Clone)]
@@ -192,7 +201,7 @@ impl Topology {
     }
 
     /// Returns whether a logged queue logs messages with this delivery mode.
-    pub(crate) fn logs_delivery_mode(&self, mode: Option<u8>) -> bool {
+    pub fn logs_delivery_mode(&self, mode: Option<u8>) -> bool {
         self.logs_all_messages || mode == Some(PERSISTENT)
     }
 

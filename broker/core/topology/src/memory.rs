@@ -4,14 +4,12 @@
 //! the total, which guarantees that the node has enough memory to restart with all its objects.
 
 use warren_amqp::{Table, Value};
+use warren_model::limits::{DEDUPLICATION_KEYS, PRIORITY_BYTES};
 
 use super::headers::MatchMode;
 use super::queue_type::QueueType;
 use super::records::{ExchangeRecord, QueueRecord};
-use crate::limits::{
-    DEDUPLICATION_KEYS, DEDUPLICATION_KEYS_DEFAULT, IDLE_QUEUE_BYTES, IDLE_STREAM_BYTES,
-    PRIORITY_BYTES,
-};
+use crate::limits::{DEDUPLICATION_KEYS_DEFAULT, IDLE_QUEUE_BYTES, IDLE_STREAM_BYTES};
 
 /// Base size of a queue, excluding its name, arguments and shard state.
 const QUEUE_BYTES: usize = 300;

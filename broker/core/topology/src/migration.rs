@@ -9,12 +9,12 @@ use alloc::format;
 use alloc::sync::Arc;
 
 use warren_amqp::ReplyCode;
+use warren_model::Exception;
+use warren_model::queue_settings::{QueueKind, QueueSettings};
 
 use super::access_control::Identity;
 use super::shovel::SecretJson;
 use super::{Topology, Vhost, VhostLimits};
-use crate::Exception;
-use crate::queue_settings::{QueueKind, QueueSettings};
 
 /// Name prefix of the queues where a migration quarantines messages that the other broker rejects.
 pub const QUARANTINE_PREFIX: &str = "warren-quarantine.";

@@ -5,9 +5,10 @@ use alloc::string::String;
 use alloc::sync::Arc;
 
 use warren_amqp::ReplyCode;
+use warren_model::Exception;
 
 use super::access_control::Resource;
-use crate::{Exception, limits};
+use crate::limits;
 
 /// Kind of a named object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

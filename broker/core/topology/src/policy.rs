@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use warren_amqp::{Table, Value};
+use warren_model::QueueId;
 
 use super::Topology;
 use super::pattern::Pattern;
@@ -20,7 +21,6 @@ use super::queue_type::QueueType;
 use super::records::QueueRecord;
 use super::subscriptions::SUBSCRIBERS;
 use super::vhost::Vhost;
-use crate::QueueId;
 
 /// A policy or an operator policy.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,6 +7,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 
 use warren_amqp::{Table, Value};
+use warren_model::time::interval_millis;
 
 use super::policy::PolicyTarget;
 use super::queue_arguments::{
@@ -14,7 +15,6 @@ use super::queue_arguments::{
 };
 use super::queue_type::{QueueType, QueueTypes};
 use super::subscriptions::SUBSCRIBERS;
-use crate::time::interval_millis;
 
 /// Keys that have no corresponding queue argument, with the queue types they apply to.
 static POLICY_ONLY: [(&str, QueueTypes, PolicyKey); 3] = [

@@ -12,13 +12,14 @@ use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use warren_model::Exception;
+use warren_model::queue_settings::DeadLettering;
+
 use super::access_control::{Resource, Verb};
 use super::prepare::{done, string_argument};
 use super::request::{Action, Outcome, Prepared, Request};
 use super::vhost::Vhost;
 use super::{Topology, arguments};
-use crate::Exception;
-use crate::queue_settings::DeadLettering;
 
 /// Tag that marks a tenant's virtual host.
 const PREDECLARED_TAG: &str = "predeclared";

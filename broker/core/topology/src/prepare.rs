@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use warren_amqp::{ReplyCode, Table};
+use warren_model::{ConnectionId, Exception, QueueId, ShardId};
 
 use super::Topology;
 use super::access_control::{Identity, Resource, Verb};
@@ -21,7 +22,7 @@ use super::queue_type::QueueType;
 use super::records::{DELAYED_QUEUE_PREFIX, DELAYED_TYPE, ExchangeRecord, QueueRecord};
 use super::request::{Action, ExchangeDeclaration, Outcome, Prepared, QueueDeclaration, Request};
 use super::vhost::{Vhost, route_to};
-use crate::{ConnectionId, Exception, QueueId, ShardId, limits};
+use crate::limits;
 
 impl Topology {
     /// Validates a request and returns the changes it requires. Nothing is modified until they are

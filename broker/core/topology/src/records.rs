@@ -6,9 +6,9 @@ use core::fmt;
 
 use bytes::Bytes;
 use warren_amqp::{Table, Value};
+use warren_model::{ConnectionId, QueueId, ShardId};
 
 use super::queue_type::QueueType;
-use crate::{ConnectionId, QueueId, ShardId};
 
 /// Type of delayed exchanges.
 pub(super) const DELAYED_TYPE: &str = "x-delayed-message";

@@ -8,6 +8,8 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use warren_model::Exception;
+
 use super::Topology;
 use super::access_control::{Resource, Verb};
 use super::arguments::{self, precondition};
@@ -20,7 +22,7 @@ use super::prepare::{
 use super::records::{BindingRecord, Destination, ExchangeKind, QueueRecord};
 use super::request::{Outcome, Prepared, QueueDeclaration, Request};
 use super::vhost::{Vhost, route_to};
-use crate::{Exception, limits};
+use crate::limits;
 
 /// Separates the original name from the queue id in a replaced queue's name.
 pub const REPLACED: &str = ".replaced-";
@@ -143,7 +145,7 @@ impl Topology {
     }
 
     /// Renames a queue. Does nothing if the queue doesn't exist or the name is taken.
-    pub(super) fn rename_queue(&mut self, id: crate::QueueId, name: &Arc<str>) {
+    pub(super) fn rename_queue(&mut self, id: warren_model::QueueId, name: &Arc<str>) {
         let Some(old) = self.queue_by_id(id).map(Arc::clone) else {
             return;
         };

@@ -5,12 +5,12 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use warren_model::ConnectionId;
 
 use super::access_control::Identity;
 use super::administration::Administration;
 use super::change::Change;
 use super::records::QueueRecord;
-use crate::ConnectionId;
 #[cfg(doc)]
 use crate::limits::QUEUES_DELETED_AT_ONCE;
 

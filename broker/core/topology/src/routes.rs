@@ -5,10 +5,10 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use warren_amqp::{Properties, ReplyCode, Table};
+use warren_model::spare_capacity::SpareCapacity;
+use warren_model::{Exception, QueueId, ShardId};
 
 use crate::limits::{ROUTING_COST, SUBSCRIBER_ROUTING_COST};
-use crate::spare_capacity::SpareCapacity;
-use crate::{Exception, QueueId, ShardId};
 
 /// Properties of a message that affect routing.
 #[derive(Debug, Clone, Copy)]

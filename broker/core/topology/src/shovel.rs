@@ -8,13 +8,15 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use core::fmt;
 
+use warren_model::Exception;
+
 use super::Topology;
 use super::access_control::Identity;
 use super::administration::{check_name, limit_reached};
 use super::administration_change::AdministrationChange;
 use super::arguments::precondition;
 use super::vhost::Vhost;
-use crate::{Exception, limits};
+use crate::limits;
 
 /// A shovel of a virtual host.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -10,8 +10,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::hash::BuildHasher;
 
-use crate::QueueId;
-use crate::stable_hash::NameHash;
+use warren_model::QueueId;
+use warren_model::stable_hash::NameHash;
 
 /// Bits of the hash for each level.
 const BITS: u32 = 6;

@@ -9,6 +9,7 @@ use core::iter::once;
 use bytes::Bytes;
 use rpds::RedBlackTreeMapSync;
 use warren_amqp::Value;
+use warren_model::time::delay_millis;
 
 use super::binding::{Binding, BindingTarget};
 use super::exchange::{BindingSet, Exchange};
@@ -20,7 +21,6 @@ use super::routes::{Envelope, Logging, Route, RouteError, Routes};
 use super::shovel::Shovel;
 use super::trie::NameMap;
 use crate::limits;
-use crate::time::delay_millis;
 
 /// Predeclared exchanges of each virtual host. They are durable and cannot be deleted.
 const PREDECLARED: [(&str, ExchangeKind); 6] = [

@@ -13,11 +13,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use sha2::{Digest, Sha256};
-use warren_core::topology::{
-    Action, Bind, BindingRecord, Destination, ExchangeKind, Topology, Vhost,
-};
 use warren_json::tables::of_table;
 use warren_json::{arguments, fields};
+use warren_topology::{Action, Bind, BindingRecord, Destination, ExchangeKind, Topology, Vhost};
 
 use super::{exchanges, queues};
 use crate::request::ApiRequest;

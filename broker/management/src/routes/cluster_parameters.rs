@@ -3,9 +3,9 @@
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use warren_contract::node::RABBITMQ_VERSION;
-use warren_core::topology::Administration;
 use warren_definitions::DIGEST_PARAMETER;
 use warren_node::cluster_name::{CLUSTER_NAME, cluster_name};
+use warren_topology::Administration;
 
 use crate::request::ApiRequest;
 use crate::response::{ApiError, ApiResponse, ApiResult};

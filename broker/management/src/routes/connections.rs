@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use serde_json::Value as Json;
-use warren_core::ConsumerKey;
-use warren_core::queue::QueueFilter;
-use warren_node::connections::ConnectionCommand;
-use warren_node::connections::info::ConnectionInfo;
-use warren_node::observability::audit_log;
-use warren_node::statistics::{ChannelReport, ConnectionReport};
+use warren_engine::connections::ConnectionCommand;
+use warren_engine::connections::info::ConnectionInfo;
+use warren_engine::statistics::{ChannelReport, ConnectionReport};
+use warren_model::ConsumerKey;
+use warren_queue::QueueFilter;
+use warren_telemetry::audit_log;
 
 use super::queues;
 use crate::request::ApiRequest;

@@ -6,12 +6,12 @@ use bytes::Bytes;
 use serde_json::{Value as Json, json};
 use tracing::{Instrument, warn};
 use warren_contract::node::RABBITMQ_VERSION;
-use warren_core::topology::{ExchangeRecord, QueueRecord, Topology, Vhost};
 use warren_definitions::limits::DEFINITIONS_BYTES;
 use warren_definitions::{Definition, Skipped};
 use warren_json::tables::of_table;
 use warren_node::cluster_name::cluster_name;
 use warren_platform::blocking;
+use warren_topology::{ExchangeRecord, QueueRecord, Topology, Vhost};
 
 use super::{
     bindings, cluster_parameters, parameters, permissions, policies, queues, user_and_vhost_limits,
@@ -168,7 +168,7 @@ pub(super) fn vhost(topology: &Topology, vhost: &Vhost) -> Json {
     })
 }
 
-pub(super) fn policy(policy: &warren_core::topology::Policy) -> Json {
+pub(super) fn policy(policy: &warren_topology::Policy) -> Json {
     let mut entry = policies::rule(policy);
     entry["name"] = (*policy.name).into();
     entry

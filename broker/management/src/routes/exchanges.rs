@@ -5,11 +5,9 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
-use warren_core::topology::{
-    Action, EXCHANGE_ARGUMENTS, ExchangeDeclaration, ExchangeRecord, Vhost,
-};
 use warren_json::tables::of_table;
 use warren_json::{arguments, fields};
+use warren_topology::{Action, EXCHANGE_ARGUMENTS, ExchangeDeclaration, ExchangeRecord, Vhost};
 
 use crate::request::ApiRequest;
 use crate::response::{ApiError, ApiResponse, ApiResult};

@@ -3,11 +3,11 @@
 //! The leader serves every request, but the client is asking about the node it connected to, which may be a follower.
 
 use serde_json::json;
+use warren_cluster::{MemberReport, MemberRole};
 use warren_contract::node;
-use warren_node::cluster::{MemberReport, MemberRole};
-use warren_node::network::port::ListeningPort;
-use warren_node::observability::problems::ProblemKind;
+use warren_net::port::ListeningPort;
 use warren_platform::wall_clock::unix_seconds;
+use warren_telemetry::problems::ProblemKind;
 use x509_parser::time::ASN1Time;
 
 use super::nodes::contacted_follower;

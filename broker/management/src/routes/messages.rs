@@ -10,14 +10,14 @@ use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 use tokio::time::timeout;
 use warren_amqp::{BasicProperties, Header};
-use warren_core::topology::{Action, QueueDeclaration};
+use warren_auth::Authenticated;
+use warren_engine::overload::vhost_quotas::VhostQuota;
 use warren_json::size::{NODE_BYTES, string_bytes};
 use warren_json::tables::{cost_of_table, of_table, shown_length};
 use warren_json::{arguments, fields};
-use warren_node::amqp_server::{connect_inside, connect_mover};
-use warren_node::authentication::Authenticated;
-use warren_node::overload::vhost_quotas::VhostQuota;
 use warren_platform::blocking;
+use warren_server::{connect_inside, connect_mover};
+use warren_topology::{Action, QueueDeclaration};
 use warren_transfer::amqp_client::{
     AmqpClient, ClientError, ClientLogin, JsonProperties, SettleMode,
 };

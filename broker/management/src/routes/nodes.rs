@@ -3,14 +3,14 @@
 use axum::http::StatusCode;
 use serde_json::{Value as Json, json};
 use warren_budget::Class;
+use warren_cluster::MemberReport;
 use warren_contract::node::{self, RABBITMQ_VERSION};
-use warren_core::queue::QueueFilter;
-use warren_core::topology::ExchangeKind;
-use warren_node::cluster::MemberReport;
-use warren_node::network::port::ListeningPort;
-use warren_node::observability::metrics::LoginProtocol;
-use warren_node::statistics::QueueReport;
-use warren_node::statistics::resources::NodeResources;
+use warren_engine::statistics::QueueReport;
+use warren_engine::statistics::resources::NodeResources;
+use warren_net::port::ListeningPort;
+use warren_queue::QueueFilter;
+use warren_telemetry::metrics::LoginProtocol;
+use warren_topology::ExchangeKind;
 
 use crate::request::ApiRequest;
 use crate::response::{ApiError, ApiResponse, ApiResult};

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value as Json, json};
 use warren_amqp::RabbitMqVersion;
 use warren_contract::node::{self, RABBITMQ_VERSION};
-use warren_core::queue::{Contents, QueueCounters, QueueFilter};
-use warren_core::session::ChannelCounters;
-use warren_core::topology::Vhost;
+use warren_engine::statistics::{QueueReport, Rates};
 use warren_node::cluster_name::cluster_name;
-use warren_node::statistics::{QueueReport, Rates};
+use warren_queue::{Contents, QueueCounters, QueueFilter};
+use warren_session::ChannelCounters;
+use warren_topology::Vhost;
 
 use super::cluster_parameters::{PRODUCT_NAME, PRODUCT_VERSION};
 use super::connections;

@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use warren_contract::names::move_shovel;
-use warren_core::topology::{Administration, Shovel, Vhost, VhostLimits};
+use warren_topology::{Administration, Shovel, Vhost, VhostLimits};
 use warren_transfer::shovel;
 
 use super::{policies, user_and_vhost_limits};

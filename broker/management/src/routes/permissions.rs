@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
-use warren_core::topology::{Administration, PermissionsRecord, TopicPermissionsRecord};
+use warren_topology::{Administration, PermissionsRecord, TopicPermissionsRecord};
 
 use crate::request::ApiRequest;
 use crate::response::{ApiError, ApiResponse, ApiResult};

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
-use warren_core::topology::{
-    Action, Administration, Policy, PolicyDeclaration, Vhost, policy_key_applies,
-};
 use warren_json::tables::of_table;
 use warren_json::{arguments, fields};
+use warren_topology::{
+    Action, Administration, Policy, PolicyDeclaration, Vhost, policy_key_applies,
+};
 
 use crate::request::ApiRequest;
 use crate::response::{ApiError, ApiResponse, ApiResult};

@@ -9,16 +9,16 @@ use futures::stream;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 use warren_contract::node;
-use warren_core::ConnectionId;
-use warren_core::queue::{DeleteConditions, QueueFilter};
-use warren_core::session::{MetadataAnswer, MetadataRequest};
-use warren_core::topology::{
-    Action, Administration, Policy, QueueDeclaration, QueueRecord, Vhost, is_queue_argument,
-};
+use warren_engine::statistics::ConsumerReport;
 use warren_json::tables::{of_table, of_value};
 use warren_json::{arguments, fields};
-use warren_node::statistics::ConsumerReport;
+use warren_model::ConnectionId;
 use warren_platform::blocking;
+use warren_queue::{DeleteConditions, QueueFilter};
+use warren_session::{MetadataAnswer, MetadataRequest};
+use warren_topology::{
+    Action, Administration, Policy, QueueDeclaration, QueueRecord, Vhost, is_queue_argument,
+};
 
 use super::warren::diagnosed_queues;
 use crate::limits::LIST_PART;

@@ -6,7 +6,7 @@ use serde_json::{Map, Value as Json, json};
 use time::OffsetDateTime;
 use warren_backup::parameters::SHOVELS_STOPPED_REASON;
 use warren_contract::node;
-use warren_core::topology::{Administration, Shovel, Vhost};
+use warren_topology::{Administration, Shovel, Vhost};
 use warren_transfer::shovel::{self, State};
 
 use super::parameters;

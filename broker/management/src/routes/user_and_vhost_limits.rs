@@ -2,9 +2,9 @@
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
-use warren_core::topology::{Administration, UserLimits, Vhost, VhostLimits};
 use warren_definitions::{count_limit, known_limits, limit};
 use warren_json::fields;
+use warren_topology::{Administration, UserLimits, Vhost, VhostLimits};
 
 use super::users;
 use crate::request::ApiRequest;
@@ -122,7 +122,7 @@ fn unknown(limit: &str, known: &[&str]) -> ApiError {
     ApiError::bad_request(format!("unknown limit '{limit}'; {}", known_limits(known)))
 }
 
-fn user_to_json(user: &warren_core::topology::UserRecord) -> Option<Json> {
+fn user_to_json(user: &warren_topology::UserRecord) -> Option<Json> {
     let limits = users::limits(user);
     (limits != json!({})).then(|| json!({"user": &*user.name, "value": limits}))
 }

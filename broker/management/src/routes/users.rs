@@ -7,12 +7,12 @@ use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 use sha2::{Digest, Sha256};
-use warren_core::topology::{Administration, HashingAlgorithm, UserLimits, UserRecord};
+use warren_auth::is_local_command;
 use warren_definitions::count_limit;
 use warren_json::fields;
 use warren_json::tables::texts;
-use warren_node::authentication::is_local_command;
 use warren_platform::wall_clock::wall_clock_ms;
+use warren_topology::{Administration, HashingAlgorithm, UserLimits, UserRecord};
 
 use crate::limits::PREVIOUS_PASSWORD_SECONDS;
 use crate::request::ApiRequest;

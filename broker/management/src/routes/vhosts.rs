@@ -7,11 +7,11 @@ use axum::http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use warren_contract::node;
-use warren_core::queue::QueueFilter;
-use warren_core::topology::{Administration, Topology, Vhost};
+use warren_engine::statistics::QueueNames;
 use warren_json::fields;
 use warren_json::tables::texts;
-use warren_node::statistics::QueueNames;
+use warren_queue::QueueFilter;
+use warren_topology::{Administration, Topology, Vhost};
 
 use super::overview;
 use crate::request::ApiRequest;
@@ -212,12 +212,7 @@ async fn make(mut request: ApiRequest) -> ApiResult {
             },
         )
         .await?;
-    if is_new
-        && matches!(
-            request.caller.identity,
-            warren_core::topology::Identity::User(_)
-        )
-    {
+    if is_new && matches!(request.caller.identity, warren_topology::Identity::User(_)) {
         // As in RabbitMQ, the creator of a virtual host gets all permissions there.
         let user = request.caller.identity.name().to_string();
         let all = || String::from(".*");

@@ -5,7 +5,7 @@ use std::sync::Barrier;
 use bytes::Bytes;
 use futures::FutureExt;
 use tokio::sync::Semaphore;
-use warren_node::throttling::permits::KeyedPermits;
+use warren_resources::throttling::permits::KeyedPermits;
 
 use super::*;
 use crate::caller::Caller;

@@ -1,6 +1,6 @@
 //! Drains: permissions, limits and expiry.
 
-use warren_node::limits::DRAINS;
+use warren_engine::limits::DRAINS;
 
 use super::*;
 

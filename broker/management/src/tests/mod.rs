@@ -16,9 +16,9 @@ use tower::ServiceExt;
 use warren_backup::parameters::Parameters;
 use warren_config::{Config, ListenersConfig, ManagementConfig, Sources};
 use warren_definitions::read_definitions;
-use warren_node::amqp_server::Admission;
+use warren_net::http::server::ClientAddress;
 use warren_node::lifecycle::{Node, Startup};
-use warren_node::network::http::server::ClientAddress;
+use warren_server::Admission;
 
 use crate::Admin;
 use crate::route_types::Method;

@@ -1,7 +1,8 @@
 //! Paused queues, and parameters of the cluster.
 
+use warren_topology::limits::{GLOBAL_PARAMETER_BYTES, GLOBAL_PARAMETERS};
+
 use super::*;
-use warren_core::limits::{GLOBAL_PARAMETER_BYTES, GLOBAL_PARAMETERS};
 
 async fn got(world: &World) -> usize {
     let body = json!({"count": 5, "ackmode": "ack_requeue_true", "encoding": "auto"});

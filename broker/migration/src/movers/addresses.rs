@@ -1,12 +1,12 @@
 //! The exchange and the routing key with which a message reaches exactly one queue of RabbitMQ.
 //!
 //! Consumers dispatch on both, and retries, dead letters and federation links publish with them again. So a message keeps its key,
-//! and its address always leads to its queue. Warren needs none of this, see [`warren_core::session::KEEP_ADDRESSES`].
+//! and its address always leads to its queue. Warren needs none of this, see [`warren_session::KEEP_ADDRESSES`].
 
 use sha2::{Digest, Sha256};
 use warren_amqp::Properties;
-use warren_core::limits::NAME_BYTES;
-use warren_core::topology::{Envelope, ExchangeKind, QUARANTINE_PREFIX, Routes};
+use warren_topology::limits::NAME_BYTES;
+use warren_topology::{Envelope, ExchangeKind, QUARANTINE_PREFIX, Routes};
 
 use crate::snapshot::Snapshot;
 

@@ -6,8 +6,8 @@ use base64::prelude::BASE64_STANDARD;
 use md5::Md5;
 use sha2::{Digest, Sha256, Sha512};
 use subtle::{Choice, ConstantTimeEq};
-use warren_core::topology::{HashingAlgorithm, PasswordHash};
 use warren_platform::random::random;
+use warren_topology::{HashingAlgorithm, PasswordHash};
 
 /// The passwords and hashes that a login may match.
 #[derive(Debug, Default)]
@@ -195,7 +195,7 @@ pub(super) mod tests {
     }
 
     /// Runs a test on a runtime that computes all hashes on one thread.
-    pub(in crate::authentication) fn with_one_hashing_thread(test: impl Future<Output = ()>) {
+    pub(crate) fn with_one_hashing_thread(test: impl Future<Output = ()>) {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .max_blocking_threads(1)
@@ -205,7 +205,7 @@ pub(super) mod tests {
     }
 
     /// Returns the algorithms computed since the last call. Only works inside [`with_one_hashing_thread`].
-    pub(in crate::authentication) async fn take_computed() -> Vec<HashingAlgorithm> {
+    pub(crate) async fn take_computed() -> Vec<HashingAlgorithm> {
         let computed = warren_platform::blocking::run(|| COMPUTED.take()).await;
         let computed = computed.expect("no hash has panicked");
         computed
@@ -246,7 +246,7 @@ pub(super) mod tests {
     }
 
     /// Returns a hash of `secret`.
-    pub(in crate::authentication) fn hash(algorithm: HashingAlgorithm) -> PasswordHash {
+    pub(crate) fn hash(algorithm: HashingAlgorithm) -> PasswordHash {
         let (_, hash) = HASHES
             .iter()
             .find(|(of, _)| *of == algorithm)

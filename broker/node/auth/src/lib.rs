@@ -3,7 +3,8 @@
 mod hashing;
 mod issuer;
 mod jwt;
-pub(crate) mod local_access;
+pub mod limits;
+pub mod local_access;
 mod login_audit;
 mod login_throttle;
 mod metrics_token;
@@ -25,33 +26,35 @@ use tokio::time::Instant;
 use tracing::{Span, info};
 use warren_config::{AuthenticationConfig, Config, IssuerConfig};
 use warren_contract::local_access::LocalAccess;
-use warren_core::session::{Login, MetadataRequest};
-use warren_core::topology::{
+use warren_model::{ConnectionId, Secret};
+use warren_net::client_id::PodUid;
+use warren_resources::alarms::Alarms;
+use warren_session::Login;
+use warren_telemetry::audit_log;
+use warren_telemetry::metrics::{LoginProtocol, Metrics};
+use warren_topology::{
     Action, Administration, DEFAULT_VHOST, Identity, PasswordHash, Request, Topology,
 };
-use warren_core::{ConnectionId, Secret};
 
-use crate::alarms::Alarms;
-use crate::authentication::login_throttle::LoginThrottle;
 use crate::limits::RENEWAL_RETRY_TIME;
-use crate::mailbox::metadata::MetadataHandle;
-use crate::network::client_id::PodUid;
-use crate::observability::audit_log;
-use crate::observability::metrics::{LoginProtocol, Metrics};
+use crate::login_throttle::LoginThrottle;
 use issuer::TokenError;
 use jwt::{UnverifiedToken, is_jwt};
 pub use local_access::is_local_command;
 use local_access::{LOCAL_COMMAND, LocalToken};
 use login_audit::LoginAudit;
 use passwords::{PasswordLogin, Passwords, RehashedPassword};
-pub(crate) use token_review_client::ReviewError;
+pub use token_review_client::ReviewError;
 use token_reviews::{TokenLogin, TokenReviews};
 use token_verifiers::{TokenVerifier, TokenVerifiers};
 
 pub use hashing::password_hash;
-pub(crate) use metrics_token::{MetricsAccess, MetricsToken};
+pub use metrics_token::{MetricsAccess, MetricsToken};
 pub use passwords::{GUEST, check_default_user_files, check_secret_file};
-pub(crate) use revocation::RevocableToken;
+pub use revocation::RevocableToken;
+
+/// Asks the metadata task for a change, without waiting for the answer.
+pub type SubmitRequest = Box<dyn Fn(Request) + Send + Sync>;
 
 /// Checks credentials, counts logins and writes them to the audit log.
 pub struct Authenticator {
@@ -61,7 +64,7 @@ pub struct Authenticator {
     local_token: LocalToken,
     token_verifiers: watch::Sender<Arc<TokenVerifiers>>,
     topology: Arc<ArcSwap<Topology>>,
-    metadata: MetadataHandle,
+    submit: SubmitRequest,
     metrics: Metrics,
 }
 
@@ -189,10 +192,10 @@ impl LoginError {
 
 impl Authenticator {
     /// Creates the authenticator and starts the tasks that fetch issuer keys and summarize suppressed audit lines.
-    pub(crate) fn start(
+    pub fn start(
         config: &Config,
         topology: Arc<ArcSwap<Topology>>,
-        metadata: MetadataHandle,
+        submit: SubmitRequest,
         metrics: Metrics,
         alarms: Arc<Alarms>,
     ) -> Self {
@@ -207,13 +210,13 @@ impl Authenticator {
             audit,
             token_verifiers: watch::Sender::new(Arc::new(verifiers)),
             topology,
-            metadata,
+            submit,
             metrics,
         }
     }
 
     /// Applies a new `[authentication]` section. Connections whose tokens it no longer accepts are closed soon.
-    pub(crate) fn apply_config(&self, config: AuthenticationConfig) {
+    pub fn apply_config(&self, config: AuthenticationConfig) {
         self.passwords
             .set_loopback_users(config.loopback_users.clone());
         self.token_verifiers.send_modify(|verifiers| {
@@ -252,7 +255,7 @@ impl Authenticator {
     ///
     /// # Errors
     /// Fails if the credentials are rejected.
-    pub(crate) async fn renew(
+    pub async fn renew(
         &self,
         credentials: &Credentials,
         peer: IpAddr,
@@ -299,7 +302,7 @@ impl Authenticator {
     }
 
     /// Writes a rejected metrics request to the audit log.
-    pub(crate) fn log_refused_scrape(&self, reason: &LoginError, peer: IpAddr) {
+    pub fn log_refused_scrape(&self, reason: &LoginError, peer: IpAddr) {
         if self.audit.should_log_refusal(reason, peer) {
             audit_log::login("", "metrics-token", Some(reason));
         }
@@ -311,12 +314,12 @@ impl Authenticator {
     }
 
     /// Logs the counts of suppressed audit lines. Called at shutdown.
-    pub(crate) fn log_suppressed(&self) {
+    pub fn log_suppressed(&self) {
         self.audit.log_suppressed();
     }
 
     /// Returns the address and token that local commands need for the management API on `port`.
-    pub(crate) fn local_access(&self, port: u16) -> LocalAccess {
+    pub fn local_access(&self, port: u16) -> LocalAccess {
         self.local_token.access(port)
     }
 
@@ -493,7 +496,7 @@ impl Authenticator {
             action: Action::Administer(rehash),
         };
         // The node makes this change, so the audit log must not attribute it to the client's connection.
-        Span::none().in_scope(|| drop(self.metadata.request(MetadataRequest::Topology(request))));
+        Span::none().in_scope(|| (self.submit)(request));
     }
 }
 

@@ -13,9 +13,9 @@ use axum::http::StatusCode;
 use axum::middleware::{Next, from_fn};
 use axum::response::IntoResponse;
 use warren_contract::local_access::{LOCAL_TOKEN_HEADER, LocalAccess, local_host};
-use warren_core::Secret;
-use warren_core::topology::Identity;
+use warren_model::Secret;
 use warren_platform::random::random;
+use warren_topology::Identity;
 
 use super::Authenticator;
 use super::hashing::constant_time_eq;
@@ -64,7 +64,7 @@ impl LocalToken {
 }
 
 /// Rejects requests that lack the token in [`LOCAL_TOKEN_HEADER`]. Used when the management API is only open to local commands.
-pub(crate) fn refuse_other_clients(router: Router, authentication: Arc<Authenticator>) -> Router {
+pub fn refuse_other_clients(router: Router, authentication: Arc<Authenticator>) -> Router {
     router.layer(from_fn(move |request: Request, next: Next| {
         let is_command = request
             .headers()

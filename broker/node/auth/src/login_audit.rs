@@ -7,14 +7,16 @@ use std::sync::Arc;
 use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
+use warren_net::limits::LOGGED_FAILURES;
+use warren_resources::throttling::log_sampling::LogSampler;
+use warren_resources::throttling::{lru_cache, source_network};
+use warren_telemetry::audit_log;
+use warren_telemetry::metrics::LoginProtocol;
 
 use super::LoginError;
-use crate::limits::{LOG_SAMPLE_INTERVAL, LOGGED_FAILURES, LOGGED_HTTP_USERS, LOGIN_LOG_INTERVAL};
-use crate::observability::audit_log;
-use crate::observability::metrics::LoginProtocol;
-use crate::throttling::log_sampling::LogSampler;
-use crate::throttling::lru_cache;
-use crate::throttling::source_network;
+use warren_net::limits::LOG_SAMPLE_INTERVAL;
+
+use crate::limits::{LOGGED_HTTP_USERS, LOGIN_LOG_INTERVAL};
 
 /// Decides which logins and denials get a line of their own in the audit log.
 pub(super) struct LoginAudit {
@@ -108,8 +110,9 @@ mod tests {
     use std::net::Ipv4Addr;
     use std::time::Duration;
 
+    use warren_resources::throttling::log_sampling::Suppressed;
+
     use super::*;
-    use crate::throttling::log_sampling::Suppressed;
 
     fn peer(number: usize) -> IpAddr {
         IpAddr::V4(Ipv4Addr::from_bits(u32::try_from(number).expect("few")))

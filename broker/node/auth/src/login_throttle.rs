@@ -13,13 +13,12 @@ use std::time::Duration;
 use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use warren_resources::throttling::{lru_cache, source_network};
 
 use crate::limits::{
     FAILURE_PAUSE_MAX, FAILURE_PAUSE_MIN, FAILURE_SOURCES, FAILURES_PER_MINUTE,
     FAILURES_PER_MINUTE_AND_SOURCE,
 };
-use crate::throttling::lru_cache;
-use crate::throttling::source_network;
 
 /// Delays logins for users and source addresses with recent failures. Tracks up to [`FAILURE_SOURCES`] of them.
 pub(crate) struct LoginThrottle {

@@ -10,10 +10,10 @@ use warren_config::MetricsConfig;
 use super::LoginError;
 use super::hashing::constant_time_eq;
 use super::secret_files::{SecretFile, SecretFiles};
-use crate::authentication::login_throttle::{LoginThrottle, Priority};
+use crate::login_throttle::{LoginThrottle, Priority};
 
 /// Checks the token on metrics requests.
-pub(crate) struct MetricsToken {
+pub struct MetricsToken {
     /// `metrics.token_file`, if set.
     file: Option<SecretFiles>,
     throttle: LoginThrottle,
@@ -21,14 +21,14 @@ pub(crate) struct MetricsToken {
 
 /// The metrics that a request may read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum MetricsAccess {
+pub enum MetricsAccess {
     /// Only metrics without names of virtual hosts, queues and clients.
     Totals,
     All,
 }
 
 impl MetricsToken {
-    pub(crate) fn new(config: &MetricsConfig) -> Self {
+    pub fn new(config: &MetricsConfig) -> Self {
         let file = config.token_file.clone().map(SecretFile::Required);
         Self {
             file: file.map(|file| SecretFiles::new([file])),
@@ -40,7 +40,7 @@ impl MetricsToken {
     ///
     /// # Errors
     /// Fails if the request has the wrong credentials, its source is throttled, or the token file cannot be read.
-    pub(crate) async fn access(
+    pub async fn access(
         &self,
         headers: &HeaderMap,
         peer: IpAddr,

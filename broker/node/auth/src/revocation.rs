@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::sleep;
-use warren_core::Secret;
-use warren_core::topology::Identity;
+use warren_model::Secret;
 use warren_platform::random::random;
+use warren_topology::Identity;
 
 use super::issuer::{Issuer, TokenError};
 use super::jwt::UnverifiedToken;
@@ -33,7 +33,7 @@ const CHANGED: &str = "the token is no longer valid: the settings for its issuer
 
 impl RevocableToken {
     /// Waits until the token is revoked, and returns the reason to send to the client.
-    pub(crate) async fn wait_until_revoked(self) -> &'static str {
+    pub async fn wait_until_revoked(self) -> &'static str {
         let Self {
             token,
             identity,
@@ -154,11 +154,11 @@ mod tests {
     use serde_json::json;
     use tokio::time::{Instant, timeout};
     use warren_config::SignatureAlgorithm;
+    use warren_telemetry::metrics::Metrics;
 
     use super::super::jwt::VerificationKeys;
     use super::super::jwt::tests::{Signer, document};
     use super::*;
-    use crate::observability::metrics::Metrics;
 
     /// No server answers at this address, so only the keys of the test are used.
     const ISSUER: &str =

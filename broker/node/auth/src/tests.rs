@@ -4,10 +4,8 @@ use std::net::Ipv4Addr;
 use std::num::NonZeroU16;
 use std::panic::catch_unwind;
 
-use warren_core::limits::TopologyLimits;
-use warren_core::topology::{
-    AdministrationChange, Change, HashingAlgorithm, UserLimits, UserRecord,
-};
+use warren_topology::limits::TopologyLimits;
+use warren_topology::{AdministrationChange, Change, HashingAlgorithm, UserLimits, UserRecord};
 
 use super::hashing::tests::{hash, take_computed, with_one_hashing_thread};
 use super::passwords::tests::new_passwords;
@@ -67,10 +65,7 @@ fn panic_message_does_not_contain_the_secret() {
         format!("{:?}", login()),
         format!("{:#?}", Credentials::Password(login())),
         format!("{:?}", Credentials::Bearer(CANARY.into())),
-        format!(
-            "{:?}",
-            warren_core::session::LoginRequest::Password(login())
-        ),
+        format!("{:?}", warren_session::LoginRequest::Password(login())),
     ];
     let refused = || -> Result<(), Credentials> { Err(Credentials::Bearer(CANARY.into())) };
     let unwrapped = catch_unwind(|| refused().expect("a defect"));

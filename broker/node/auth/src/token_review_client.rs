@@ -11,8 +11,8 @@ use serde_json::json;
 use tokio::time::timeout;
 use tracing::warn;
 use warren_config::KubernetesConfig;
-use warren_core::limits::NAME_BYTES;
 use warren_platform::https_client::{HttpsClient, PlainHttp};
+use warren_topology::limits::NAME_BYTES;
 
 use super::jwt::UnverifiedToken;
 use super::secret_files::{SecretFile, SecretFiles};

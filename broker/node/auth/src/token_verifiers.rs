@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use tokio_util::task::AbortOnDropHandle;
 use warren_config::{AuthenticationConfig, IssuerConfig};
+use warren_telemetry::metrics::Metrics;
 
 use super::issuer::Issuer;
 use super::jwt::UnverifiedToken;
 use super::token_review_client::TokenReviewClient;
 use super::token_reviews::TokenReviews;
-use crate::observability::metrics::Metrics;
 
 /// The verifiers of one configuration.
 #[derive(Default)]

@@ -16,12 +16,12 @@ use tracing::{debug, info, warn};
 use warren_platform::blocking;
 use warren_replication::{Member, NodeId, OfferedLog, OldRecords, RecordId, SharedMember};
 use warren_storage::{FileDisk, Retention, is_no_space, remove_log, set_aside_log};
+use warren_telemetry::problems::ProblemKind;
 
 use super::LocalNode;
 use super::log_transfer::LogCopy;
 use super::peers::set_transfer_options;
 use super::wire::{self, LogFrame, Purpose};
-use crate::observability::problems::ProblemKind;
 
 /// Initial delay before retrying a log copy.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -37,19 +37,19 @@ pub(super) const RECORDS_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Progress of a full log copy, shared between clones.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct CopyProgress(Arc<Mutex<Option<CopiedBytes>>>);
+pub struct CopyProgress(Arc<Mutex<Option<CopiedBytes>>>);
 
 /// How many bytes of the log have been copied.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct CopiedBytes {
-    pub(crate) copied: u64,
+pub struct CopiedBytes {
+    pub copied: u64,
     /// Size of the leader's log, if known.
-    pub(crate) total: Option<u64>,
+    pub total: Option<u64>,
 }
 
 impl CopyProgress {
     /// Returns `None` if no full copy is in progress.
-    pub(crate) fn get(&self) -> Option<CopiedBytes> {
+    pub fn get(&self) -> Option<CopiedBytes> {
         *self.0.lock()
     }
 

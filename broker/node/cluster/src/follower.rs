@@ -14,19 +14,19 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, error, info, warn};
+use warren_engine::consensus::Consensus;
+use warren_net::node_stream::NodeStream;
 use warren_platform::logging;
 use warren_replication::{
     FollowerLog, FromLeader, LogTerms, Member, NodeId, ReceivedPiece, RecordId, SharedMember,
 };
 use warren_storage::{FileDisk, Log, LogError, Retention};
+use warren_telemetry::problems::ProblemKind;
 
 use super::LocalNode;
 use super::peers::NeedsFiles;
 use super::problems::sleep_running;
 use super::wire::{self, Purpose};
-use crate::consensus::Consensus;
-use crate::network::node_stream::NodeStream;
-use crate::observability::problems::ProblemKind;
 
 /// Budget for received chunks that are waiting to be written. A larger chunk takes the whole budget.
 const WAITING_BYTES: usize = 8 << 20;

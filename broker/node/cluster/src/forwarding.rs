@@ -14,20 +14,21 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 use warren_config::ClusterConfig;
+use warren_engine::connections::Connections;
+use warren_engine::consensus::Consensus;
+use warren_engine::limits::READ_BYTES_MIN;
+use warren_net::client::{Client, ClientSenders};
+use warren_net::port::Service;
+use warren_net::relay::relay;
+use warren_net::stalled_clients::StalledClients;
 use warren_replication::SharedMember;
+use warren_telemetry::metrics::Metrics;
 
 use super::LocalNode;
 use super::leader_link::LeaderConnection;
 use super::peers::set_client_options;
 use super::wire::{ForwardedClient, Purpose};
-use crate::connections::Connections;
-use crate::consensus::Consensus;
-use crate::limits::{FORWARDING_SHARE, READ_BYTES_MIN};
-use crate::network::client::{Client, ClientSenders};
-use crate::network::port::Service;
-use crate::network::relay::relay;
-use crate::network::stalled_clients::StalledClients;
-use crate::observability::metrics::Metrics;
+use crate::limits::FORWARDING_SHARE;
 
 /// Grace period for relaying the final bytes from a leader that has stepped down, mainly `connection.close`.
 const RESIGNED_TIMEOUT: Duration = Duration::from_millis(500);
@@ -52,7 +53,7 @@ pub(super) async fn end_abandoned(consensus: Consensus, connections: Arc<Connect
 
 /// Forwards clients to the leader.
 #[derive(Clone)]
-pub(crate) struct Forwarder {
+pub struct Forwarder {
     pub(super) node: watch::Receiver<Option<Arc<LocalNode>>>,
     /// Hands connections to this node's own protocol servers.
     pub(super) clients: ClientSenders,
@@ -65,7 +66,7 @@ pub(crate) struct Forwarder {
 
 impl Forwarder {
     /// Starts to forward a client that has connected to a port of this node.
-    pub(crate) fn forward(&self, service: Service, client: Client) {
+    pub fn forward(&self, service: Service, client: Client) {
         let forwarder = self.clone();
         tokio::spawn(async move {
             let peer = client.peer;

@@ -11,16 +11,16 @@ use futures::stream::FuturesUnordered;
 use rustix::fs::{Timespec, Timestamps, UTIME_NOW, futimens};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
+use warren_engine::consensus::Consensus;
+use warren_engine::statistics::resources::NodeResources;
 use warren_platform::blocking;
 use warren_replication::{Member, SharedMember};
+use warren_resources::alarms::{Alarms, DiskLevel};
 use warren_storage::{FileDisk, LogHandle, LogReader};
 
 use super::status::{MemberReport, MemberRole};
 use super::wire::Purpose;
 use super::{Cluster, LocalNode};
-use crate::alarms::{Alarms, DiskLevel};
-use crate::consensus::Consensus;
-use crate::statistics::resources::NodeResources;
 
 /// How long a node that is shutting down waits for its successor to take over.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,7 +40,7 @@ const ALARM_TIMEOUT: Duration = Duration::from_secs(10);
 impl Cluster {
     /// Transfers leadership to a follower, preferably one with free disk space, and waits for it to take over. Call this after
     /// the log has stopped accepting records.
-    pub(crate) async fn hand_over(&self) {
+    pub async fn hand_over(&self) {
         let consensus = &self.node.consensus;
         let preferred: Vec<_> = self
             .node

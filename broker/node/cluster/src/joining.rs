@@ -9,16 +9,16 @@ use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 use warren_contract::survey::NodeState;
+use warren_net::port::cannot_listen;
 use warren_replication::{Member, MemberFile, OfferedLog, SharedMember};
 use warren_storage::{FileDisk, Options, owner_of_log, reader_of_segments};
+use warren_telemetry::problems::{ProblemKind, Problems};
 
 use super::LocalNode;
 use super::listener::answer_as_empty;
 use super::peers::Dialer;
 use super::ports::ClusterPorts;
 use super::wire::{Purpose, Welcome};
-use crate::network::port::cannot_listen;
-use crate::observability::problems::{ProblemKind, Problems};
 
 /// Delay between join attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);

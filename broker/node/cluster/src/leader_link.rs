@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use tracing::debug;
+use warren_net::node_stream::NodeStream;
 use warren_replication::{NodeId, View};
 
 use super::LocalNode;
 use super::wire::{self, LeaderStatus, Purpose};
-use crate::network::node_stream::NodeStream;
 
 /// Delay between attempts to reach the leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -61,7 +61,7 @@ impl LocalNode {
     }
 
     /// Waits until the leader or term differs from `last`.
-    pub(crate) async fn leader_changed(&self, last: View) {
+    pub async fn leader_changed(&self, last: View) {
         let mut view = self.consensus.view();
         let changed = view.wait_for(|view| (view.leader, view.term) != (last.leader, last.term));
         let _ = changed.await;

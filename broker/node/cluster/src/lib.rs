@@ -61,6 +61,7 @@ mod forwarding;
 mod hand_over;
 mod joining;
 mod leader_link;
+pub mod limits;
 mod listener;
 mod local_node;
 mod log_transfer;
@@ -85,24 +86,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
+use warren_engine::connections::Connections;
+use warren_engine::consensus::Consensus;
 use warren_replication::SharedMember;
+use warren_resources::alarms::Alarms;
 use warren_storage::{LogHandle, Record};
 
-use crate::alarms::Alarms;
-use crate::connections::Connections;
-use crate::consensus::Consensus;
-
 pub use self::control::{NodeAnswer, Request as NodeRequest};
-pub(crate) use self::copies::CopiedBytes;
-pub(crate) use self::forwarding::Forwarder;
+pub use self::copies::CopiedBytes;
+pub use self::forwarding::Forwarder;
 pub use self::local_node::LocalNode;
-pub(crate) use self::ports::ClusterPorts;
+pub use self::ports::ClusterPorts;
 pub use self::recover::{MustRecover, RECOVER_VARIABLE, found_with_log, recover_cluster};
-pub(crate) use self::status::{ClusterReport, FollowerState};
+pub use self::status::{ClusterReport, FollowerState};
 pub use self::status::{MemberReport, MemberRole};
 pub use self::stored_member::HasOtherNodes;
-pub(crate) use self::stored_member::{StoredMember, permit_leading_alone};
-pub(crate) use secret::check_secret;
+pub use self::stored_member::{StoredMember, permit_leading_alone};
+pub use secret::check_secret;
 
 /// How long the leader waits before it retries appending the record that a follower needs to become proven.
 const PROOF_INTERVAL: Duration = Duration::from_secs(1);
@@ -117,13 +117,13 @@ pub struct ClusterHandle {
 }
 
 /// The cluster that this node leads.
-pub(crate) struct Cluster {
-    pub(crate) node: Arc<LocalNode>,
+pub struct Cluster {
+    pub node: Arc<LocalNode>,
 }
 
 impl Cluster {
     /// Starts the leader's tasks, which add new nodes and transfer the leadership if this node's disk is slow or full.
-    pub(crate) fn serve(&self, log: LogHandle, connections: Arc<Connections>, alarms: Arc<Alarms>) {
+    pub fn serve(&self, log: LogHandle, connections: Arc<Connections>, alarms: Arc<Alarms>) {
         let consensus = &self.node.consensus;
         tokio::spawn(forwarding::end_abandoned(consensus.clone(), connections));
         tokio::spawn(hand_over::leave_slow_disk(
@@ -138,7 +138,7 @@ impl Cluster {
     }
 
     /// Waits until this node loses leadership, after which the process must restart.
-    pub(crate) async fn resigned(&self) {
+    pub async fn resigned(&self) {
         self.node.must_restart().await;
     }
 
@@ -146,10 +146,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if this node loses leadership first, because the work would then never finish.
-    pub(crate) async fn while_leading<T>(
-        &self,
-        work: impl Future<Output = T>,
-    ) -> Result<T, MustRestart> {
+    pub async fn while_leading<T>(&self, work: impl Future<Output = T>) -> Result<T, MustRestart> {
         tokio::select! {
             result = work => Ok(result),
             () = self.resigned() => Err(MustRestart),
@@ -157,7 +154,7 @@ impl Cluster {
     }
 
     /// Waits until this node is the cluster's only member.
-    pub(crate) async fn is_alone(&self) {
+    pub async fn is_alone(&self) {
         let mut view = self.node.consensus.view();
         loop {
             let can_change = view.borrow_and_update().can_change_members;

@@ -10,6 +10,11 @@ use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 use warren_contract::survey::NodeState;
+use warren_engine::consensus::proof;
+use warren_engine::node_log::repair::LogRepair;
+use warren_net::client::{Client, ClientSenders, ClientSocket};
+use warren_net::node_handshakes::{NodeHandshake, NodeHandshakes};
+use warren_net::node_stream::NodeStream;
 use warren_replication::{
     ConnectError, LogTerms, Member, NodeId, OfferedLog, ProcessId, RecordSender, SharedMember, Stop,
 };
@@ -20,11 +25,6 @@ use super::wire::{
     self, Answer, ForwardedClient, Hello, LeaderStatus, MessageFrame, Purpose, VERSION, Welcome,
 };
 use super::{LocalNode, sender};
-use crate::consensus::proof;
-use crate::network::client::{Client, ClientSenders, ClientSocket};
-use crate::network::node_handshakes::{NodeHandshake, NodeHandshakes};
-use crate::network::node_stream::NodeStream;
-use crate::node_log::repair::LogRepair;
 
 /// How long a connecting node has to send its [`Hello`].
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);

@@ -5,18 +5,18 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
+use warren_engine::consensus::Consensus;
+use warren_engine::node_log::repair::LogRepair;
 use warren_replication::OfferedLog;
+use warren_resources::clock::Clock;
 use warren_storage::{FileDisk, LogHandle, Retention};
 
 use super::copies::CopyProgress;
 use super::peers::{Dialer, Peers};
-use crate::clock::Clock;
-use crate::consensus::Consensus;
-use crate::node_log::repair::LogRepair;
 
 /// This node as a cluster member. Exists only if the configuration has a `[cluster]` section.
 pub struct LocalNode {
-    pub(crate) consensus: Consensus,
+    pub consensus: Consensus,
     pub(super) dialer: Dialer,
     pub(super) peers: Peers,
     /// The queue clock. Its reading is attached to consensus messages.
@@ -27,7 +27,7 @@ pub struct LocalNode {
     /// Allows one disk probe at a time.
     pub(super) disk_probes: Arc<Semaphore>,
     /// Progress of a full log copy.
-    pub(crate) copy: CopyProgress,
+    pub copy: CopyProgress,
     /// Serves repair requests from other nodes until [`log`](Self::log) is set.
     pub(super) offered_log: Mutex<OfferedLog<FileDisk>>,
     /// The open log. Unset while it is being repaired or replaced.
@@ -40,7 +40,7 @@ pub struct LocalNode {
     pub hand_over_request: Notify,
     /// The [`LocalAccess`](warren_contract::local_access::LocalAccess) token, shared with followers so that commands work on
     /// their hosts too. Set once this node serves clients.
-    pub(crate) local_token: OnceLock<String>,
+    pub local_token: OnceLock<String>,
 }
 
 impl LocalNode {
@@ -80,7 +80,7 @@ impl LocalNode {
         };
         let mut log = warren_storage::Log::open(disk, options, |_| {}).expect("an empty log");
         let (_, settings) = tokio::sync::watch::channel(Default::default());
-        let metrics = crate::observability::metrics::Metrics::new().expect("registered");
+        let metrics = warren_telemetry::metrics::Metrics::new().expect("registered");
         let dialer = Dialer::new(&settings, &member.content, metrics.problems);
         let consensus = member.lead_alone(&mut log).expect("there are no others");
         let clock = Clock::start(directory);

@@ -13,20 +13,20 @@ use tokio::time::{sleep, timeout};
 use tokio_util::io::SyncIoBridge;
 use tracing::{debug, error, info};
 use warren_config::Config;
+use warren_engine::node_log::log;
+use warren_engine::node_log::log_check::{LogCheck, report_missing_files};
+use warren_engine::node_log::repair::{OtherCopies, PlacedCommand, StoredCommand};
 use warren_platform::blocking;
 use warren_replication::{
     DamagedLog, FoundRecords, MemberAnswer, NextStep, NodeId, OfferedLog, OtherLogs, RecordId,
     SharedMember, Source, ask_members,
 };
 use warren_storage::{DamagedPart, FileDisk, Missing, Position, Retention, reader_of_segments};
+use warren_telemetry::problems::ProblemKind;
 
 use super::LocalNode;
 use super::copies::RECORDS_TIMEOUT;
 use super::wire::{self, Answer, Purpose};
-use crate::node_log::log;
-use crate::node_log::log_check::{LogCheck, report_missing_files};
-use crate::node_log::repair::{OtherCopies, PlacedCommand, StoredCommand};
-use crate::observability::problems::ProblemKind;
 
 /// Delay between repair attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

@@ -17,17 +17,17 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, info, warn};
 use warren_config::ClusterConfig;
 use warren_contract::survey::NodeState;
+use warren_engine::consensus::proof;
+use warren_engine::statistics::resources::NodeResources;
+use warren_net::node_stream::NodeStream;
 use warren_replication::{
     Listed, LostLeader, MemberFile, Message, NodeId, ProcessId, SharedMember,
 };
+use warren_telemetry::problems::{Problem, Problems};
 
 use super::LocalNode;
 use super::tls::NodeTls;
 use super::wire::{self, Answer, Hello, MessageFrame, Purpose, VERSION, Welcome};
-use crate::consensus::proof;
-use crate::network::node_stream::NodeStream;
-use crate::observability::problems::{Problem, Problems};
-use crate::statistics::resources::NodeResources;
 
 /// Timeout for connecting to another node, including the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

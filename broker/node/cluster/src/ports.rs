@@ -10,22 +10,22 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{Notify, watch};
 use warren_config::ClusterConfig;
 use warren_contract::survey::Survey;
+use warren_engine::node_log::log::OpenedLog;
+use warren_engine::statistics::node::NodeProbe;
+use warren_net::client::ClientSenders;
+use warren_net::limits::LISTEN_BACKLOG;
+use warren_net::port::{bind_socket, cannot_listen};
+use warren_net::stalled_clients::StalledClients;
+use warren_resources::clock::Clock;
+use warren_telemetry::metrics::Metrics;
+use warren_telemetry::problems::Problems;
 
 use super::LocalNode;
 use super::forwarding::Forwarder;
-use crate::clock::Clock;
-use crate::limits::LISTEN_BACKLOG;
 use crate::limits::MEMORY_PER_STALLED_CLIENT;
-use crate::network::client::ClientSenders;
-use crate::network::port::{bind_socket, cannot_listen};
-use crate::network::stalled_clients::StalledClients;
-use crate::node_log::log::OpenedLog;
-use crate::observability::metrics::Metrics;
-use crate::observability::problems::Problems;
-use crate::statistics::node::NodeProbe;
 
 /// Connects a node's ports with the cluster.
-pub(crate) struct ClusterPorts {
+pub struct ClusterPorts {
     /// The cluster port, bound but not yet listening. It refuses connections while the log is being opened, so that peers don't
     /// mistake this node for a running one.
     socket: Mutex<Option<TcpSocket>>,
@@ -33,16 +33,16 @@ pub(crate) struct ClusterPorts {
     /// Hands connections to this node's own protocol servers.
     pub(super) clients: ClientSenders,
     /// `None` until this node is a member.
-    pub(crate) node: watch::Sender<Option<Arc<LocalNode>>>,
+    pub node: watch::Sender<Option<Arc<LocalNode>>>,
     /// Why this node's join requests have been rejected so far.
-    pub(crate) refusals: Arc<Mutex<String>>,
+    pub refusals: Arc<Mutex<String>>,
     /// The latest survey. `None` if some node has a leader, or before the first survey completes.
-    pub(crate) survey: Arc<Mutex<Option<Survey>>>,
+    pub survey: Arc<Mutex<Option<Survey>>>,
     /// Notified to restart the process for recovery.
-    pub(crate) recovery: Arc<Notify>,
+    pub recovery: Arc<Notify>,
     pub(super) problems: Problems,
     /// Set when the log is open.
-    pub(crate) probe: Arc<OnceLock<NodeProbe>>,
+    pub probe: Arc<OnceLock<NodeProbe>>,
     started: Instant,
     pub(super) clock: Clock,
 }
@@ -52,7 +52,7 @@ impl ClusterPorts {
     ///
     /// # Errors
     /// The address cannot be bound.
-    pub(crate) fn bind(
+    pub fn bind(
         listen: SocketAddr,
         clients: ClientSenders,
         problems: Problems,
@@ -95,7 +95,7 @@ impl ClusterPorts {
     }
 
     /// Returns the forwarder for this node's clients.
-    pub(crate) fn forwarder(
+    pub fn forwarder(
         &self,
         metrics: &Metrics,
         settings: watch::Receiver<ClusterConfig>,

@@ -1,4 +1,4 @@
-//! Background checks for [health issues](crate::observability::problems) that no other task would notice.
+//! Background checks for [health issues](warren_telemetry::problems) that no other task would notice.
 
 use std::mem;
 use std::path::PathBuf;
@@ -10,9 +10,9 @@ use tracing::debug;
 use warren_platform::blocking;
 use warren_replication::{Member, SharedMember};
 use warren_storage::{ReadOnlyDirectory, set_aside_names};
+use warren_telemetry::problems::{ProblemKind, Problems};
 
 use super::LocalNode;
-use crate::observability::problems::{ProblemKind, Problems};
 
 /// How often to look for quarantined records, which an administrator may delete at any time.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(2);

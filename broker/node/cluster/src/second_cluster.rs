@@ -9,11 +9,11 @@ use tracing::warn;
 use warren_config::ClusterConfig;
 use warren_contract::survey::LogState;
 use warren_replication::MemberFile;
+use warren_telemetry::problems::{ProblemKind, Problems};
 
 use super::LocalNode;
 use super::member_file::random_id;
 use super::peers::Dialer;
-use crate::observability::problems::{ProblemKind, Problems};
 
 /// Returns whether a new node may create a cluster, which requires that no configured node reports existing data.
 pub(super) async fn may_bootstrap(

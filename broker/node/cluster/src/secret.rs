@@ -42,7 +42,7 @@ const PROOF_BYTES: usize = 32;
 ///
 /// # Errors
 /// As for [`ClusterSecret::load`].
-pub(crate) fn check_secret(config: &ClusterConfig) -> anyhow::Result<()> {
+pub fn check_secret(config: &ClusterConfig) -> anyhow::Result<()> {
     if config.certificate.is_none() && !config.nodes.is_empty() {
         ClusterSecret::load(config.secret_file.as_deref())?;
     }

@@ -6,6 +6,9 @@ use anyhow::{Context, bail, ensure};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::task::block_in_place;
 use tracing::warn;
+use warren_engine::consensus::Consensus;
+use warren_engine::node_log::repair::LogRepair;
+use warren_net::node_stream::NodeStream;
 use warren_replication::{
     FromLeader, LinkError, MemberAnswer, RecordSender, Repaired, SharedMember, last_for_checkpoint,
 };
@@ -14,9 +17,6 @@ use warren_storage::{FileDisk, LogReader, Position, Retention};
 
 use super::peers::set_transfer_options;
 use super::{log_transfer, wire};
-use crate::consensus::Consensus;
-use crate::network::node_stream::NodeStream;
-use crate::node_log::repair::LogRepair;
 
 /// Maximum bytes of records per read. A larger record is sent on its own, in parts of this size.
 const PIECE_BYTES: u32 = 1 << 20;

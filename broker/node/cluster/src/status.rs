@@ -8,32 +8,32 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use tracing::debug;
+use warren_engine::consensus::Consensus;
+use warren_engine::statistics::resources::NodeResources;
 use warren_replication::{Member, Members, NodeId, SharedMember, Stalls, View};
+use warren_resources::alarms::disk::FollowerVolume;
+use warren_telemetry::problems::{Problem, ProblemKind};
 
 use super::leader_link::LeaderConnection;
 use super::wire::{self, LeaderStatus, Purpose};
 use super::{ClusterHandle, LocalNode};
-use crate::alarms::disk::FollowerVolume;
-use crate::consensus::Consensus;
-use crate::observability::problems::{Problem, ProblemKind};
-use crate::statistics::resources::NodeResources;
 
 /// Delay before asking the leader again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The state of the cluster, as one node sees it.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ClusterReport {
-    pub(crate) term: u64,
+pub struct ClusterReport {
+    pub term: u64,
     /// True if this node leads.
-    pub(crate) leads: bool,
+    pub leads: bool,
     /// Index of the last record in the log of this node.
-    pub(crate) last_record: u64,
+    pub last_record: u64,
     /// How many records this node is behind the leader. `None` if the leader is not connected.
-    pub(crate) lag: Option<u64>,
-    pub(crate) stalls: Stalls,
+    pub lag: Option<u64>,
+    pub stalls: Stalls,
     /// All members. Only the leader knows their state.
-    pub(crate) members: Vec<MemberReport>,
+    pub members: Vec<MemberReport>,
 }
 
 /// A member of the cluster, as its leader knows it.
@@ -61,16 +61,16 @@ pub struct MemberReport {
 
 /// A follower's replication progress relative to the leader.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct FollowerState {
-    pub(crate) term: u64,
+pub struct FollowerState {
+    pub term: u64,
     /// Index of the last record in the leader's log.
-    pub(crate) leader_last: u64,
+    pub leader_last: u64,
     /// Index of the last record that this node shares with the leader.
-    pub(crate) last_shared: u64,
+    pub last_shared: u64,
     /// Whether this node is a voter.
-    pub(crate) votes: bool,
+    pub votes: bool,
     /// True if this node has stored a committed record that is newer than its process.
-    pub(crate) is_proven: bool,
+    pub is_proven: bool,
 }
 
 /// The role of a member.
@@ -116,7 +116,7 @@ impl MemberReport {
 
 impl ClusterReport {
     /// Builds a report from local state only.
-    pub(crate) fn of(consensus: &Consensus) -> Self {
+    pub fn of(consensus: &Consensus) -> Self {
         let view = *consensus.view().borrow();
         Self {
             term: view.term,
@@ -131,7 +131,7 @@ impl ClusterReport {
 
 impl ClusterHandle {
     /// Returns the state of the cluster as seen by this node, the leader.
-    pub(crate) fn report(&self) -> ClusterReport {
+    pub fn report(&self) -> ClusterReport {
         ClusterReport {
             members: self.members(),
             ..ClusterReport::of(&self.consensus)
@@ -147,7 +147,7 @@ impl ClusterHandle {
 
     /// Returns the smallest follower volume that is needed for a majority. Smaller ones can fill up without blocking commits.
     /// Returns `None` if this node is a majority on its own, or too few followers have reported their volumes.
-    pub(crate) fn needed_volume(&self) -> Option<FollowerVolume> {
+    pub fn needed_volume(&self) -> Option<FollowerVolume> {
         // Allow a full election timeout, so that a follower's brief stall doesn't clear the disk alarm.
         let answering = self
             .consensus
@@ -189,7 +189,7 @@ impl ClusterHandle {
 
 impl LocalNode {
     /// Attaches this follower's resource usage to the next message sent to each peer.
-    pub(crate) fn report_resources(&self, resources: NodeResources) {
+    pub fn report_resources(&self, resources: NodeResources) {
         self.dialer.resources.send_replace(Some(resources));
     }
 
@@ -252,7 +252,7 @@ impl LocalNode {
     }
 
     /// Returns the state of the cluster, after asking the leader for its last record. Waits until there is a leader.
-    pub(crate) async fn report(&self) -> ClusterReport {
+    pub async fn report(&self) -> ClusterReport {
         let leader_last = self.ask().await.map(|(status, _)| status.last);
         let report = ClusterReport::of(&self.consensus);
         ClusterReport {
@@ -263,7 +263,7 @@ impl LocalNode {
 
     /// Compares this node's log with the leader's, waiting for an election if necessary. Returns `None` if this node is the
     /// leader.
-    pub(crate) async fn follower_state(&self) -> Option<FollowerState> {
+    pub async fn follower_state(&self) -> Option<FollowerState> {
         let (status, view) = self.ask().await?;
         Some(FollowerState {
             term: view.term,
@@ -275,7 +275,7 @@ impl LocalNode {
     }
 
     /// Waits for a leader that is serving clients, and returns its local access token. Returns `None` if this node is the leader.
-    pub(crate) async fn leader_token(&self) -> Option<(String, View)> {
+    pub async fn leader_token(&self) -> Option<(String, View)> {
         loop {
             let (status, view) = self.ask().await?;
             if let Some(token) = status.local_token {

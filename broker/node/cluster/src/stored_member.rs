@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tracing::error;
 use warren_config::ClusterConfig;
+use warren_engine::consensus::Consensus;
 use warren_replication::{MemberFile, MemberFileError, RecordId, SharedMember};
 use warren_storage::{
     FileDisk, Log, ReadOnlyDirectory, has_log, last_readable_record, owner_of_log,
@@ -21,7 +22,6 @@ use super::ports::ClusterPorts;
 use super::recover::{found_with_log, recover_if_requested};
 use super::second_cluster::may_bootstrap;
 use super::surveyor::Surveyor;
-use crate::consensus::Consensus;
 
 /// Error: the data directory belongs to a multi-node cluster, but the configuration has no `[cluster]` section.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
@@ -29,7 +29,7 @@ use crate::consensus::Consensus;
 pub struct HasOtherNodes;
 
 /// The member file of a node that has not started consensus yet.
-pub(crate) struct StoredMember {
+pub struct StoredMember {
     pub(super) stored: StoredMemberFile,
     pub(super) content: MemberFile,
 }
@@ -40,7 +40,7 @@ impl StoredMember {
     ///
     /// # Errors
     /// Fails if the volume is not writable.
-    pub(crate) fn open(data_dir: &Path, founds: bool, has_others: bool) -> anyhow::Result<Self> {
+    pub fn open(data_dir: &Path, founds: bool, has_others: bool) -> anyhow::Result<Self> {
         let (stored, content) = match StoredMemberFile::open(data_dir, founds) {
             Err(error) if error.downcast_ref() == Some(&MemberFileError::Damaged) => {
                 error!(error = format!("{error:#}"), "replacing the member file");
@@ -58,12 +58,12 @@ impl StoredMember {
     }
 
     /// Returns the cluster id, which is also stored in the log files.
-    pub(crate) fn cluster_id(&self) -> u128 {
+    pub fn cluster_id(&self) -> u128 {
         self.content.cluster
     }
 
     /// Fails if the only voter has lost its whole log. Otherwise it would start empty without reporting the data loss.
-    pub(crate) fn check_log_exists(&self, data_dir: &Path) -> anyhow::Result<()> {
+    pub fn check_log_exists(&self, data_dir: &Path) -> anyhow::Result<()> {
         let content = &self.content;
         // A log is created before the first term. A restored log already has records at term 0.
         let had_log = content.term > 0 || content.membership.changed_by != RecordId::default();
@@ -93,7 +93,7 @@ impl StoredMember {
     ///
     /// # Errors
     /// Fails if the volume is not writable or the cluster port cannot be opened.
-    pub(crate) async fn join(
+    pub async fn join(
         data_dir: &Path,
         settings: &watch::Receiver<ClusterConfig>,
         ports: &ClusterPorts,
@@ -129,7 +129,7 @@ impl StoredMember {
     ///
     /// # Errors
     /// Fails if the cluster has other voters or the volume is not writable.
-    pub(crate) fn lead_alone(mut self, log: &mut Log<FileDisk>) -> anyhow::Result<Consensus> {
+    pub fn lead_alone(mut self, log: &mut Log<FileDisk>) -> anyhow::Result<Consensus> {
         self.content.membership.current.limit = 0;
         let consensus = Consensus::new(self.content, log.terms().clone(), None, None);
         consensus.step(|member| member.save_with(|content| self.stored.save(content)))?;
@@ -149,7 +149,7 @@ impl StoredMember {
 ///
 /// # Errors
 /// Fails if the volume is not writable.
-pub(crate) fn permit_leading_alone(data_dir: &Path) -> anyhow::Result<()> {
+pub fn permit_leading_alone(data_dir: &Path) -> anyhow::Result<()> {
     let (stored, mut content) = StoredMemberFile::open(data_dir, false)?;
     content.may_lead_alone = true;
     content.revision += 1;
@@ -199,7 +199,7 @@ mod tests {
     #[test]
     fn damaged_member_file_is_replaced() {
         let directory = tempfile::tempdir().expect("created");
-        let (node, log) = crate::cluster::LocalNode::alone(directory.path());
+        let (node, log) = crate::LocalNode::alone(directory.path());
         drop(log);
         let cluster = StoredMember::open(directory.path(), true, false)
             .expect("read")

@@ -12,10 +12,10 @@ use warren_config::ClusterConfig;
 use warren_contract::survey::{Diagnosis, LastRecord, ListedNode, LogState, NodeState, Survey};
 use warren_replication::{Member, MemberFile, RecordId, SharedMember, Stop};
 use warren_storage::{FileDisk, last_readable_record, owner_of_log};
+use warren_telemetry::problems::ProblemKind;
 
 use super::peers::Dialer;
 use super::{ClusterPorts, LocalNode};
-use crate::observability::problems::ProblemKind;
 
 /// Delay between surveys.
 const INTERVAL: Duration = Duration::from_secs(1);

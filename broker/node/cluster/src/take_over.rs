@@ -11,6 +11,11 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 use warren_config::{ClusterConfig, Config};
+use warren_engine::consensus::{Consensus, proof};
+use warren_engine::node_log::log::{self, LastMembers, OpenedLog};
+use warren_engine::node_log::log_check::LogCheck;
+use warren_engine::node_log::repair::{LogRepair, OtherNodes};
+use warren_net::port::cannot_listen;
 use warren_platform::blocking;
 use warren_replication::{
     Damage, FirstRecord, LogAtStart, LogTerms, Membership, RecordId, Repaired, SharedMember,
@@ -19,6 +24,7 @@ use warren_replication::{
 use warren_storage::{
     DamagedPart, FileDisk, Log, OpenError, last_readable_record, reader_of_segments,
 };
+use warren_telemetry::problems::ProblemKind;
 
 use super::follower::{Follower, SPACE_RETRY};
 use super::hand_over::leave_stalled_read;
@@ -29,12 +35,6 @@ use super::wire::LogFrame;
 use super::{
     Cluster, ClusterPorts, LocalNode, MustRestart, StoredMember, driver, listener, problems,
 };
-use crate::consensus::{Consensus, proof};
-use crate::network::port::cannot_listen;
-use crate::node_log::log::{self, LastMembers, OpenedLog};
-use crate::node_log::log_check::LogCheck;
-use crate::node_log::repair::{LogRepair, OtherNodes};
-use crate::observability::problems::ProblemKind;
 
 /// How long a new leader may take to write its first record before it steps down.
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -52,7 +52,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the node cannot listen, on a log error, or with [`MustRestart`] if the process must restart.
-    pub(crate) async fn lead(
+    pub async fn lead(
         config: &Config,
         settings: watch::Receiver<ClusterConfig>,
         ports: ClusterPorts,

@@ -14,12 +14,12 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use warren_config::ClusterConfig;
+use warren_net::limited_socket::LimitedSocket;
+use warren_net::node_stream::NodeStream;
+use warren_net::tls::LimitedTls;
 use warren_platform::blocking;
 
 use super::secret::ClusterSecret;
-use crate::network::limited_socket::LimitedSocket;
-use crate::network::node_stream::NodeStream;
-use crate::network::tls::LimitedTls;
 
 /// How long credentials are cached before the files are reread to pick up renewed certificates. Caching enables TLS session
 /// resumption, which matters because a follower opens one connection per client.

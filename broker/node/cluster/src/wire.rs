@@ -16,17 +16,16 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::block_in_place;
 use warren_contract::survey::NodeState;
+use warren_engine::statistics::resources::NodeResources;
+use warren_net::port::Service;
 use warren_replication::{
     Batch, FromLeader, History, LogTerms, Membership, Message, NodeId, ProcessId, Rank,
     ReceivedPiece, RecordId,
 };
+use warren_resources::clock::ClockReading;
 use warren_storage::segment::SEGMENT_HEADER_LEN;
 use warren_storage::{DamagedPart, LogPoint, MAX_PAYLOAD_LEN, Piece, Position};
-
-use crate::clock::ClockReading;
-use crate::network::port::Service;
-use crate::observability::problems::Problem;
-use crate::statistics::resources::NodeResources;
+use warren_telemetry::problems::Problem;
 
 /// Protocol version. Each node also understands the previous version. Bump it for any change that older nodes can't safely
 /// ignore.

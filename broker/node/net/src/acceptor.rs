@@ -9,13 +9,13 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{debug, warn};
 use warren_config::{AcceptConfig, Network};
+use warren_resources::throttling::rate_limiter::{KeyedRateLimiter, Rate};
+use warren_resources::throttling::source_network;
+use warren_telemetry::metrics::Metrics;
 
+use crate::client::Client;
 use crate::limits::{ACCEPT_BURST, ACCEPT_BURST_OF_SOURCE, ACCEPT_SOURCES};
-use crate::network::client::Client;
-use crate::network::proxy_protocol::{Proxied, Proxies};
-use crate::observability::metrics::Metrics;
-use crate::throttling::rate_limiter::{KeyedRateLimiter, Rate};
-use crate::throttling::source_network;
+use crate::proxy_protocol::{Proxied, Proxies};
 
 /// The minimum time between two warnings about dropped connections.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -25,7 +25,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Over the port's rate limit, connections wait in the kernel's accept queue. Over the per-source
 /// rate limit, a connection is closed immediately and doesn't count against the port's. Forwarded
 /// connections have already passed the forwarding node's limits.
-pub(crate) struct Acceptor {
+pub struct Acceptor {
     listener: LimitedListener,
     /// Connections forwarded by other nodes, or `None` if another port of the same service takes
     /// them.
@@ -58,7 +58,7 @@ struct SourceLimits {
 }
 
 impl Acceptor {
-    pub(crate) fn new(listener: TcpListener, config: &AcceptConfig, metrics: Metrics) -> Self {
+    pub fn new(listener: TcpListener, config: &AcceptConfig, metrics: Metrics) -> Self {
         metrics.accepting.per_second.set(config.per_second.into());
         let limits = AcceptLimits {
             rate: Rate::new(config.per_second, ACCEPT_BURST),
@@ -70,7 +70,7 @@ impl Acceptor {
 
     /// Creates an acceptor without rate limits. The server behind it has to limit the cost of a
     /// connection.
-    pub(crate) fn unlimited(listener: TcpListener, metrics: Metrics) -> Self {
+    pub fn unlimited(listener: TcpListener, metrics: Metrics) -> Self {
         Self::with_limits(listener, None, metrics)
     }
 
@@ -89,18 +89,18 @@ impl Acceptor {
     }
 
     /// Expects a header of the PROXY protocol on connections from these networks.
-    pub(crate) fn with_proxies(mut self, networks: &[Network]) -> Self {
+    pub fn with_proxies(mut self, networks: &[Network]) -> Self {
         self.listener.proxies = Proxies::new(networks);
         self
     }
 
     /// Accepts forwarded connections, too.
-    pub(crate) fn with_forwarded(self, forwarded: Option<mpsc::Receiver<Client>>) -> Self {
+    pub fn with_forwarded(self, forwarded: Option<mpsc::Receiver<Client>>) -> Self {
         Self { forwarded, ..self }
     }
 
     /// Waits for the next connection. This method is cancel safe.
-    pub(crate) async fn accept(&mut self) -> Client {
+    pub async fn accept(&mut self) -> Client {
         let Self {
             listener,
             forwarded: Some(forwarded),
@@ -115,7 +115,7 @@ impl Acceptor {
     }
 
     /// Waits for the next connection to this node. This method is cancel safe.
-    pub(crate) async fn accept_direct(&mut self) -> Client {
+    pub async fn accept_direct(&mut self) -> Client {
         self.listener.accept().await
     }
 }

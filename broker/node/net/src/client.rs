@@ -15,24 +15,24 @@ use super::client_tcp::ClientTcp;
 use super::limited_socket::LimitedSocket;
 use super::port::Service;
 use super::socket_memory::SOCKET_MEMORY;
-use crate::network::node_stream::NodeStream;
+use crate::node_stream::NodeStream;
 
 /// Maximum number of forwarded connections queued for a port's server.
 const WAITING_CLIENTS: usize = 64;
 
 /// An accepted connection.
-pub(crate) struct Client {
-    pub(crate) stream: ClientSocket,
+pub struct Client {
+    pub stream: ClientSocket,
     /// The client's address.
-    pub(crate) peer: SocketAddr,
+    pub peer: SocketAddr,
     /// The address that the client connected to.
-    pub(crate) local: SocketAddr,
+    pub local: SocketAddr,
     /// The follower that forwards this client, or `None` if it is connected directly.
-    pub(crate) via: Option<NodeId>,
+    pub via: Option<NodeId>,
 }
 
 /// The stream of an accepted connection.
-pub(crate) enum ClientSocket {
+pub enum ClientSocket {
     /// The client is connected to this node.
     Direct(ClientTcp),
     /// The client is connected to another node, which forwards its bytes.
@@ -62,25 +62,25 @@ impl Client {
 
 /// Passes forwarded connections to the servers of this node's ports.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ClientSenders(Vec<(Service, mpsc::Sender<Client>)>);
+pub struct ClientSenders(Vec<(Service, mpsc::Sender<Client>)>);
 
 impl ClientSenders {
     /// Adds a service, and returns the receiver for its server.
-    pub(crate) fn add(&mut self, service: Service) -> mpsc::Receiver<Client> {
+    pub fn add(&mut self, service: Service) -> mpsc::Receiver<Client> {
         let (sender, receiver) = mpsc::channel(WAITING_CLIENTS);
         self.0.push((service, sender));
         receiver
     }
 
     /// Queues the connection for the service's server, or drops it if there is none.
-    pub(crate) async fn send(&self, service: Service, client: Client) {
+    pub async fn send(&self, service: Service, client: Client) {
         if let Some(server) = self.server(service) {
             let _ = server.send(client).await;
         }
     }
 
     /// Returns whether this node has a port for the service and is not stopping.
-    pub(crate) fn has_server(&self, service: Service) -> bool {
+    pub fn has_server(&self, service: Service) -> bool {
         self.server(service)
             .is_some_and(|server| !server.is_closed())
     }

@@ -22,7 +22,7 @@ pub struct PodUid(Arc<str>);
 
 impl PodUid {
     /// Parses a UID such as `0f8e4c9e-5d0b-4a1b-9d3e-2f1a6b7c8d9e`.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         if text.len() != 36 {
             return None;
         }

@@ -12,7 +12,7 @@ use super::tls::LimitedTls;
 use crate::limits::{PROBE_INTERVAL, PROBE_TIMEOUT_MILLIS};
 
 /// A stream that can tell whether its client is alive without reading from it.
-pub(crate) trait ClientStream: AsyncRead + AsyncWrite + Unpin {
+pub trait ClientStream: AsyncRead + AsyncWrite + Unpin {
     /// Returns the underlying socket, or `None` for an in-process connection.
     fn socket(&self) -> Option<&LimitedSocket>;
 

@@ -17,7 +17,7 @@ use crate::limits::FULL_SOCKET_RETRY;
 
 /// The socket of a client that is connected to this node.
 #[derive(Debug)]
-pub(crate) struct ClientTcp {
+pub struct ClientTcp {
     stream: LimitedSocket,
     /// When the socket was last found full, or `None` if the kernel has since reported it writable.
     full_at: Option<Instant>,

@@ -5,8 +5,7 @@ use std::net::IpAddr;
 
 use tokio::sync::oneshot;
 use warren_budget::{Candidate, select_victims};
-
-use crate::throttling::source_network;
+use warren_resources::throttling::source_network;
 
 /// Connections by age, with their [source networks](source_network).
 #[derive(Debug, Default)]

@@ -26,22 +26,22 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
 use tracing::warn;
 use warren_budget::{Candidate, select_victims};
-use warren_core::ConnectionId;
+use warren_model::ConnectionId;
+use warren_resources::throttling::source_network;
+use warren_telemetry::metrics::Metrics;
 
+use crate::client::ClientSocket;
 use crate::limits::{
     HANDSHAKE_BYTES, HANDSHAKE_BYTES_PER_SECOND, HANDSHAKE_FRAME_MEMORY, HANDSHAKE_GRACE,
     HANDSHAKE_MEMORY_MIN, HANDSHAKE_TURN, HANDSHAKES,
 };
-use crate::network::client::ClientSocket;
-use crate::observability::metrics::Metrics;
-use crate::throttling::source_network;
 
 /// Minimum time between two warnings about memory.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The connections of all ports that have not opened a virtual host.
 #[derive(Debug, Default)]
-pub(crate) struct Handshakes {
+pub struct Handshakes {
     /// Ordered by age.
     connections: Mutex<BTreeMap<ConnectionId, Arc<Handshake>>>,
     /// Notified when a connection has logged in or closed.
@@ -51,16 +51,16 @@ pub(crate) struct Handshakes {
 
 /// The client of a new connection.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Peer {
-    pub(crate) address: IpAddr,
+pub struct Peer {
+    pub address: IpAddr,
     /// Memory that the client can tie up in TLS buffers, including those of the link to a
     /// forwarding follower.
-    pub(crate) tls_bytes: u64,
+    pub tls_bytes: u64,
 }
 
 /// The state of one handshake, shared by its [`Handshakes`] entry and its stream.
 #[derive(Debug)]
-pub(crate) struct Handshake {
+pub struct Handshake {
     /// The [network](source_network) of the client.
     source: IpAddr,
     /// Memory that the client can tie up before login.
@@ -80,7 +80,7 @@ const SHED: u8 = 2;
 
 impl Handshakes {
     /// Registers a connection. Waits until a slot is free or the oldest connection may be replaced.
-    pub(crate) async fn begin(
+    pub async fn begin(
         &self,
         connection: ConnectionId,
         peer: Peer,
@@ -128,7 +128,7 @@ impl Handshakes {
 
     /// Evicts pre-login connections until the rest can tie up at most `room` bytes, or
     /// [`HANDSHAKE_MEMORY_MIN`] if that is more.
-    pub(crate) fn limit_memory(&self, room: u64, metrics: &Metrics) {
+    pub fn limit_memory(&self, room: u64, metrics: &Metrics) {
         let limit = room.max(HANDSHAKE_MEMORY_MIN);
         let mut connections = self.connections();
         let bytes: u64 = connections.values().map(|handshake| handshake.bytes).sum();
@@ -159,7 +159,7 @@ impl Handshakes {
     }
 
     /// Frees the slot of a connection that has logged in or closed.
-    pub(crate) fn end(&self, connection: ConnectionId, handshake: &Handshake) {
+    pub fn end(&self, connection: ConnectionId, handshake: &Handshake) {
         if self.connections().remove(&connection).is_some() {
             self.ended.notify_one();
         }
@@ -203,7 +203,7 @@ impl Handshake {
 
     /// Ready once the connection has been evicted. A connection that is waiting for authentication
     /// isn't reading its stream, so it must poll this instead.
-    pub(crate) fn poll_shed(&self, context: &Context<'_>) -> Poll<()> {
+    pub fn poll_shed(&self, context: &Context<'_>) -> Poll<()> {
         self.task.register(context.waker());
         if self.state.load(Ordering::Acquire) == SHED {
             Poll::Ready(())
@@ -215,7 +215,7 @@ impl Handshake {
 
 /// A client's socket. Until its client has logged in, it limits the bytes received and the time spent waiting.
 #[derive(Debug)]
-pub(crate) struct HandshakeStream<S = ClientSocket> {
+pub struct HandshakeStream<S = ClientSocket> {
     stream: S,
     /// `None` after the login.
     limits: Option<Box<HandshakeLimits>>,
@@ -233,7 +233,7 @@ struct HandshakeLimits {
 }
 
 impl<S> HandshakeStream<S> {
-    pub(crate) fn new(stream: S, handshake: Arc<Handshake>) -> Self {
+    pub fn new(stream: S, handshake: Arc<Handshake>) -> Self {
         let timer = Box::pin(sleep(HANDSHAKE_GRACE));
         let limits = HandshakeLimits {
             handshake,

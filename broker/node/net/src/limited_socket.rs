@@ -21,7 +21,7 @@ use crate::limits::{RECEIVE_BUFFER_CHECK_BYTES, SOCKET_UNSENT_BYTES};
 
 /// A socket that uses the kernel's default buffer sizes until [`Self::limit`] is called.
 #[derive(Debug)]
-pub(crate) struct LimitedSocket {
+pub struct LimitedSocket {
     /// Only [`SocketMemory`] competes for the lock, when it resets the connection.
     stream: Arc<Mutex<TcpStream>>,
     /// `None` without limits.
@@ -31,7 +31,7 @@ pub(crate) struct LimitedSocket {
 }
 
 impl LimitedSocket {
-    pub(crate) fn new(stream: TcpStream) -> Self {
+    pub fn new(stream: TcpStream) -> Self {
         Self {
             stream: Arc::new(Mutex::new(stream)),
             registration: None,
@@ -40,7 +40,7 @@ impl LimitedSocket {
     }
 
     /// Returns the socket, for its options and its state.
-    pub(crate) fn tcp(&self) -> MutexGuard<'_, TcpStream> {
+    pub fn tcp(&self) -> MutexGuard<'_, TcpStream> {
         self.stream.lock()
     }
 
@@ -158,7 +158,7 @@ pub(super) mod tests {
     use super::*;
 
     /// Returns the socket of the node, and that of a client with a small receive buffer.
-    pub(in crate::network) async fn connection(
+    pub(crate) async fn connection(
         memory: &'static SocketMemory,
         client: Ipv4Addr,
     ) -> io::Result<(LimitedSocket, TcpStream)> {
@@ -172,7 +172,7 @@ pub(super) mod tests {
     }
 
     /// Writes until the kernel accepts no more, and returns the number of bytes.
-    pub(in crate::network) fn fill(socket: &LimitedSocket) -> usize {
+    pub(crate) fn fill(socket: &LimitedSocket) -> usize {
         let bytes = vec![0; 1 << 20];
         std::iter::from_fn(|| rustix::io::write(&*socket.tcp(), &bytes).ok()).sum()
     }

@@ -14,7 +14,7 @@ use crate::limits::NODE_HANDSHAKES;
 
 /// The unidentified inter-node connections. Clones refer to the same set.
 #[derive(Clone, Default)]
-pub(crate) struct NodeHandshakes(Arc<Shared>);
+pub struct NodeHandshakes(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
@@ -31,7 +31,7 @@ struct Sources {
 }
 
 /// An unidentified inter-node connection. Dropping it frees its slot.
-pub(crate) struct NodeHandshake {
+pub struct NodeHandshake {
     all: NodeHandshakes,
     place: Place,
     ended: oneshot::Receiver<()>,
@@ -40,14 +40,14 @@ pub(crate) struct NodeHandshake {
 impl NodeHandshakes {
     /// Waits for a free slot, evicting the oldest connection of the source with the most if
     /// necessary, so that an unauthenticated client can't lock out other nodes.
-    pub(crate) async fn wait_for_place(&self) {
+    pub async fn wait_for_place(&self) {
         while self.0.sources.lock().must_wait() {
             self.0.freed.notified().await;
         }
     }
 
     /// Adds a connection.
-    pub(crate) fn add(&self, peer: IpAddr) -> NodeHandshake {
+    pub fn add(&self, peer: IpAddr) -> NodeHandshake {
         let mut sources = self.0.sources.lock();
         sources.count += 1;
         let (place, ended) = sources.connections.insert(peer);
@@ -72,7 +72,7 @@ impl Sources {
 
 impl NodeHandshake {
     /// Completes when this connection is evicted.
-    pub(crate) async fn ended(&mut self) {
+    pub async fn ended(&mut self) {
         let _ = (&mut self.ended).await;
     }
 }

@@ -12,7 +12,7 @@ use super::tls::LimitedTls;
 use crate::limits::TLS_RECORD_BYTES;
 
 /// A connection between two nodes.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
     /// Returns the TCP connection below TLS.
     fn socket(&self) -> &LimitedSocket;
 
@@ -23,7 +23,7 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
     fn tls_bytes(&self) -> u64;
 }
 
-pub(crate) type NodeStream = Pin<Box<dyn Stream>>;
+pub type NodeStream = Pin<Box<dyn Stream>>;
 
 impl Stream for LimitedSocket {
     fn socket(&self) -> &LimitedSocket {

@@ -12,7 +12,7 @@ use crate::limits::LISTEN_BACKLOG;
 
 /// The protocol of a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Service {
+pub enum Service {
     /// AMQP 0-9-1.
     Amqp,
     /// AMQP 0-9-1 over TLS.
@@ -45,7 +45,7 @@ impl ListeningPort {
 
 impl Service {
     /// Returns RabbitMQ's name of the protocol.
-    pub(crate) fn protocol(self) -> &'static str {
+    pub fn protocol(self) -> &'static str {
         match self {
             Self::Amqp => "amqp",
             Self::Amqps => "amqp/ssl",
@@ -56,14 +56,14 @@ impl Service {
         }
     }
 
-    pub(crate) fn is_metrics(self) -> bool {
+    pub fn is_metrics(self) -> bool {
         matches!(self, Self::Metrics | Self::MetricsHttps)
     }
 }
 
 /// Binds all addresses. An IPv6 loopback address that the host does not have is skipped, because it
 /// is in the defaults.
-pub(crate) fn bind(addresses: &[SocketAddr]) -> anyhow::Result<Vec<TcpListener>> {
+pub fn bind(addresses: &[SocketAddr]) -> anyhow::Result<Vec<TcpListener>> {
     let mut listeners = Vec::new();
     for address in addresses {
         match listen(*address) {
@@ -87,7 +87,7 @@ fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
 
 /// Binds an address without listening, so the kernel still refuses connections. `[::]` includes all
 /// IPv4 addresses.
-pub(crate) fn bind_socket(address: SocketAddr) -> std::io::Result<TcpSocket> {
+pub fn bind_socket(address: SocketAddr) -> std::io::Result<TcpSocket> {
     let socket = if address.is_ipv4() {
         TcpSocket::new_v4()?
     } else {
@@ -109,7 +109,7 @@ pub(crate) fn bind_socket(address: SocketAddr) -> std::io::Result<TcpSocket> {
 }
 
 /// Adds the address and a suggested fix to a bind error.
-pub(crate) fn cannot_listen(address: SocketAddr, error: std::io::Error) -> anyhow::Error {
+pub fn cannot_listen(address: SocketAddr, error: std::io::Error) -> anyhow::Error {
     let advice = match error.kind() {
         ErrorKind::AddrInUse => {
             "another process is using this port; stop that process or configure another port"

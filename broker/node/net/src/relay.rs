@@ -22,7 +22,7 @@ use super::stalled_clients::StalledClients;
 ///
 /// # Errors
 /// One of the connections has failed. The kind is [`io::ErrorKind::QuotaExceeded`] if `stalled` has evicted the client.
-pub(crate) async fn relay<C, S>(
+pub async fn relay<C, S>(
     mut client: C,
     peer: IpAddr,
     mut server: S,

@@ -21,27 +21,27 @@ use prometheus::IntGauge;
 use tokio::net::TcpStream;
 use tracing::warn;
 use warren_budget::{Candidate, MemoryLevel, select_victims};
+use warren_resources::alarms::memory::resident_bytes;
+use warren_resources::alarms::memory_limit::{SocketCounter, process_memory_limit};
+use warren_resources::limits::{MEASUREMENTS_PER_LIMIT_READ, MEMORY_INTERVAL, MEMORY_INTERVAL_MIN};
+use warren_resources::throttling::source_network;
 
-use crate::alarms::memory::resident_bytes;
-use crate::alarms::memory_limit::{SocketCounter, process_memory_limit};
 use crate::limits::{
-    MEASUREMENTS_PER_LIMIT_READ, MEMORY_INTERVAL, MEMORY_INTERVAL_MIN, RECEIVE_BUFFER_BYTES_MIN,
-    RECEIVE_BUFFER_SHARE, SOCKET_MEMORY_SHARE, SOCKET_MEMORY_SHARE_MIN,
+    RECEIVE_BUFFER_BYTES_MIN, RECEIVE_BUFFER_SHARE, SOCKET_MEMORY_SHARE, SOCKET_MEMORY_SHARE_MIN,
 };
-use crate::throttling::source_network;
 
 /// The lists of TCP sockets in the network namespace: proc_net(5).
 const SOCKET_TABLES: [&str; 2] = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
 
 /// The process's client sockets. Global, because the cgroup limit applies to the whole process.
-pub(crate) static SOCKET_MEMORY: SocketMemory = SocketMemory::new();
+pub static SOCKET_MEMORY: SocketMemory = SocketMemory::new();
 
 /// The sockets that carry the data of clients.
 #[derive(Debug)]
-pub(crate) struct SocketMemory {
+pub struct SocketMemory {
     by_inode: Mutex<BTreeMap<u64, KnownSocket>>,
     /// The last measurement, in bytes.
-    pub(crate) used: AtomicU64,
+    pub used: AtomicU64,
     /// Maximum size of one receive buffer.
     receive_buffer_bytes: AtomicUsize,
     /// True if the last measurement was above the limit.
@@ -80,7 +80,7 @@ impl SocketMemory {
     ///
     /// # Errors
     /// The limit cannot be read, or the thread cannot be started.
-    pub(crate) fn start(&'static self, gauge: IntGauge) -> io::Result<()> {
+    pub fn start(&'static self, gauge: IntGauge) -> io::Result<()> {
         let Some(counter) = SocketCounter::find() else {
             return Ok(());
         };
@@ -268,7 +268,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-    use crate::network::limited_socket::tests::{connection, fill};
+    use crate::limited_socket::tests::{connection, fill};
 
     const MIB: u64 = 1 << 20;
 

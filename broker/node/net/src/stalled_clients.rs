@@ -13,7 +13,7 @@ use crate::limits::{UNREAD_CHECKS, UNREAD_INTERVAL};
 
 /// The clients whose sockets have accepted no output for some time.
 #[derive(Debug)]
-pub(crate) struct StalledClients {
+pub struct StalledClients {
     max: usize,
     connections: Mutex<EvictableConnections>,
 }
@@ -26,7 +26,7 @@ struct Stall<'a> {
 
 impl StalledClients {
     /// Allows `max` stalled clients.
-    pub(crate) fn new(max: usize) -> Self {
+    pub fn new(max: usize) -> Self {
         Self {
             max,
             connections: Mutex::default(),

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use tokio::io::{DuplexStream, duplex};
 use tracing::{Instrument, error_span};
-use warren_core::ConnectionId;
+use warren_auth::Authenticated;
+use warren_engine::connections::info::ConnectionInfo;
+use warren_model::ConnectionId;
 use warren_platform::wall_clock::wall_clock_ms;
 
 use super::AmqpServer;
-use crate::amqp_server::connection;
-use crate::amqp_server::listener::HandshakeGuard;
-use crate::authentication::Authenticated;
-use crate::connections::info::ConnectionInfo;
+use crate::connection;
 use crate::limits::INTERNAL_CLIENT_PIPE_BYTES;
+use crate::listener::HandshakeGuard;
 
 /// Opens an in-process connection, which the broker treats like a client logged in as `user`.
 /// `peer` is the address of the client on whose behalf it is opened.

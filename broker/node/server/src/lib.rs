@@ -1,10 +1,11 @@
 //! Serves AMQP clients.
 //!
 //! `listener` accepts sockets, and `internal_connection` opens pipes for clients in this process. Each one gets a task in `connection`,
-//! which moves bytes between its stream and a [`Session`](warren_core::session::Session).
+//! which moves bytes between its stream and a [`Session`](warren_session::Session).
 
 mod connection;
 mod internal_connection;
+pub mod limits;
 mod listener;
 
 use std::sync::Arc;
@@ -14,34 +15,35 @@ use std::time::{Instant, SystemTime};
 use arc_swap::ArcSwap;
 use tokio_util::task::TaskTracker;
 use warren_amqp::RabbitMqVersion;
-use warren_core::ConnectionId;
-use warren_core::limits::{FRAME_MAX, MessageLimits};
-use warren_core::queue::ShardInput;
-use warren_core::session::PasswordMechanisms;
-use warren_core::topology::{QueueRecord, Topology};
+use warren_auth::Authenticator;
+use warren_engine::connections::Connections;
+use warren_engine::mailbox::inbox::{InboxSender, ShardMessage};
+use warren_engine::mailbox::metadata::MetadataHandle;
+use warren_engine::mailbox::stopping::Stopping;
+use warren_engine::overload::input_memory::InputEviction;
+use warren_engine::overload::publish_volume::PublishVolumes;
+use warren_engine::overload::vhost_quotas::VhostQuotas;
+use warren_engine::paging::Paging;
+use warren_engine::shard::drains::Drains;
+use warren_engine::statistics::Statistics;
+use warren_model::ConnectionId;
+use warren_net::handshakes::Handshakes;
 use warren_platform::limits::INCOMPLETE_FRAME_BYTES;
+use warren_queue::ShardInput;
+use warren_resources::alarms::Alarms;
+use warren_resources::clock::lease::Lease;
+use warren_session::PasswordMechanisms;
+use warren_session::limits::MessageLimits;
+use warren_telemetry::metrics::Metrics;
+use warren_telemetry::traces::Traces;
+use warren_topology::{QueueRecord, Topology};
 
-use crate::alarms::Alarms;
-use crate::authentication::Authenticator;
-use crate::clock::lease::Lease;
-use crate::connections::Connections;
-use crate::mailbox::inbox::{InboxSender, ShardMessage};
-use crate::mailbox::metadata::MetadataHandle;
-use crate::mailbox::stopping::Stopping;
-use crate::network::handshakes::Handshakes;
-use crate::observability::metrics::Metrics;
-use crate::observability::traces::Traces;
-use crate::overload::input_memory::InputEviction;
-use crate::overload::publish_volume::PublishVolumes;
-use crate::overload::vhost_quotas::VhostQuotas;
-use crate::paging::Paging;
-use crate::shard::drains::Drains;
-use crate::statistics::Statistics;
+use warren_session::limits::FRAME_MAX;
 
 pub use connection::HoldReason;
 pub use internal_connection::{connect_inside, connect_mover};
 pub use listener::Admission;
-pub(crate) use listener::listen;
+pub use listener::listen;
 
 /// The read buffer must fit the largest frame, including its header and end marker.
 const _: () = assert!(FRAME_MAX as usize + 16 <= INCOMPLETE_FRAME_BYTES);
@@ -50,48 +52,48 @@ const _: () = assert!(FRAME_MAX as usize + 16 <= INCOMPLETE_FRAME_BYTES);
 /// [in-process connections](connect_inside) and to read its limits.
 pub struct AmqpServer {
     // Routing of messages and declarations.
-    pub(crate) topology: Arc<ArcSwap<Topology>>,
+    pub topology: Arc<ArcSwap<Topology>>,
     /// Shard inboxes, indexed by shard number. Index 0 is the metadata shard's and is unused.
-    pub(crate) shards: Vec<InboxSender>,
-    pub(crate) metadata: MetadataHandle,
-    pub(crate) connections: Arc<Connections>,
-    pub(crate) lease: Lease,
+    pub shards: Vec<InboxSender>,
+    pub metadata: MetadataHandle,
+    pub connections: Arc<Connections>,
+    pub lease: Lease,
 
     // Connection setup and teardown.
-    pub(crate) last_connection: AtomicU64,
+    pub last_connection: AtomicU64,
     /// Connections that have not opened a virtual host.
-    pub(crate) handshakes: Handshakes,
-    pub(crate) authentication: Arc<Authenticator>,
+    pub handshakes: Handshakes,
+    pub authentication: Arc<Authenticator>,
     /// The mechanisms with which clients can send a password or token.
     pub password_mechanisms: PasswordMechanisms,
     /// Heartbeat interval that the node proposes to clients.
-    pub(crate) heartbeat_secs: u16,
+    pub heartbeat_secs: u16,
     /// The setting `rabbitmq_compatibility`.
     pub rabbitmq_version: RabbitMqVersion,
     /// Pods and addresses whose consumers get no new messages.
-    pub(crate) drains: Arc<Drains>,
-    pub(crate) tasks: TaskTracker,
-    pub(crate) stopping: Stopping,
+    pub drains: Arc<Drains>,
+    pub tasks: TaskTracker,
+    pub stopping: Stopping,
     /// The start of the monotonic time that sessions use.
-    pub(crate) started: Instant,
+    pub started: Instant,
 
     // Limits.
     /// Maximum sizes of a message.
     pub message_limits: MessageLimits,
-    pub(crate) alarms: Arc<Alarms>,
+    pub alarms: Arc<Alarms>,
     /// Publish volume per user, which decides who is exempt from a memory alarm.
-    pub(crate) publish_volumes: PublishVolumes,
+    pub publish_volumes: PublishVolumes,
     /// Storage quotas and publish rate limits of virtual hosts.
-    pub(crate) quotas: Arc<VhostQuotas>,
-    pub(crate) input_eviction: InputEviction,
+    pub quotas: Arc<VhostQuotas>,
+    pub input_eviction: InputEviction,
     /// Keeps the output of busy consumers on disk.
-    pub(crate) paging: Arc<Paging>,
+    pub paging: Arc<Paging>,
 
     // Observability.
-    pub(crate) metrics: Metrics,
-    pub(crate) statistics: Arc<Statistics>,
+    pub metrics: Metrics,
+    pub statistics: Arc<Statistics>,
     /// The exporter of trace spans. `None` if traces are disabled.
-    pub(crate) traces: Option<Traces>,
+    pub traces: Option<Traces>,
 }
 
 impl AmqpServer {
@@ -112,12 +114,12 @@ impl AmqpServer {
     }
 
     /// Returns the monotonic time since the node's start.
-    fn now(&self) -> warren_core::Instant {
-        warren_core::Instant(u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX))
+    fn now(&self) -> warren_model::Instant {
+        warren_model::Instant(u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 
     /// Converts a time of day to monotonic time. A time in the past becomes the current time.
-    fn machine_time(&self, at: SystemTime) -> warren_core::Instant {
+    fn machine_time(&self, at: SystemTime) -> warren_model::Instant {
         let ahead = at.duration_since(SystemTime::now()).unwrap_or_default();
         self.now()
             .after_millis(u64::try_from(ahead.as_millis()).unwrap_or(u64::MAX))

@@ -8,19 +8,19 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tracing::{Instrument, debug, error_span};
 use warren_budget::Class;
-use warren_core::ConnectionId;
-use warren_core::limits::HANDSHAKE_MILLIS;
+use warren_engine::connections::info::{ConnectionInfo, TlsInfo};
+use warren_model::ConnectionId;
+use warren_net::acceptor::Acceptor;
+use warren_net::client::{Client, ClientSocket};
+use warren_net::client_stream::ClientStream;
+use warren_net::handshakes::{Handshake, HandshakeStream, Peer};
+use warren_net::limits::TLS_SESSION_MEMORY;
+use warren_net::tls::ReloadableTls;
 use warren_platform::wall_clock::wall_clock_ms;
+use warren_session::limits::HANDSHAKE_MILLIS;
 
 use super::AmqpServer;
-use crate::amqp_server::connection;
-use crate::connections::info::{ConnectionInfo, TlsInfo};
-use crate::limits::TLS_SESSION_MEMORY;
-use crate::network::acceptor::Acceptor;
-use crate::network::client::{Client, ClientSocket};
-use crate::network::client_stream::ClientStream;
-use crate::network::handshakes::{Handshake, HandshakeStream, Peer};
-use crate::network::tls::ReloadableTls;
+use crate::connection;
 
 /// Whether the AMQP ports serve their clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub enum Admission {
 }
 
 /// Accepts connections until the node shuts down. `tls` is `None` for a plaintext port.
-pub(crate) async fn listen(
+pub async fn listen(
     mut acceptor: Acceptor,
     tls: Option<Arc<ReloadableTls>>,
     server: Arc<AmqpServer>,
@@ -115,7 +115,7 @@ async fn serve_tls(
 pub(crate) struct HandshakeGuard {
     server: Arc<AmqpServer>,
     /// Time of acceptance. TLS handshake and login together may take [`HANDSHAKE_MILLIS`].
-    pub(crate) accepted: warren_core::Instant,
+    pub(crate) accepted: warren_model::Instant,
     /// The slot in [`AmqpServer::handshakes`]. `None` for a connection of the node itself.
     place: Option<(ConnectionId, Arc<Handshake>)>,
 }

@@ -4,13 +4,13 @@ use std::fmt::Write;
 use std::path;
 
 use tracing::{Level, enabled};
+use warren_auth::Authenticator;
 use warren_config::Config;
 use warren_contract::local_access::local_host;
+use warren_net::port::Service;
 use warren_platform::logging::{self, LogFormat};
 
 use super::ports::Ports;
-use crate::authentication::Authenticator;
-use crate::network::port::Service;
 
 /// Prints the data directory, the addresses and the default login, unless the logs are JSON or quieter than `info`.
 ///

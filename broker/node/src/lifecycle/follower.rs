@@ -12,27 +12,27 @@ use tokio::task::block_in_place;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
+use warren_cluster::{Cluster, ClusterPorts, LocalNode, MustRecover, MustRestart, StoredMember};
 use warren_config::{ClusterConfig, Config, MemoryWatermark};
 use warren_contract::local_access::LocalAccess;
+use warren_engine::limits::SAMPLE_INTERVAL;
+use warren_engine::node_log::log::OpenedLog;
+use warren_engine::node_log::recovery::RecoveredState;
+use warren_engine::statistics::node::NodeProbe;
+use warren_engine::statistics::resources::NodeResources;
+use warren_net::http::server::HttpServer;
+use warren_net::port::{ListeningPort, Service};
+use warren_resources::alarms::memory::resident_bytes;
+use warren_resources::alarms::memory_limit::process_memory_limit;
+use warren_resources::clock::Clock;
 use warren_storage::OpenError;
+use warren_telemetry::metrics::Metrics;
 
 use super::banner;
 use super::startup::{Recovered, log_ports};
-use crate::alarms::memory::resident_bytes;
-use crate::alarms::memory_limit::process_memory_limit;
-use crate::clock::Clock;
-use crate::cluster::{Cluster, ClusterPorts, LocalNode, MustRecover, MustRestart, StoredMember};
 use crate::lifecycle::ports::{Ports, PortsTls};
-use crate::limits::SAMPLE_INTERVAL;
 use crate::metrics_server::MetricsRouter;
 use crate::metrics_server::follower_probes::{self, FollowerPages};
-use crate::network::http::server::HttpServer;
-use crate::network::port::{ListeningPort, Service};
-use crate::node_log::log::OpenedLog;
-use crate::node_log::recovery::RecoveredState;
-use crate::observability::metrics::Metrics;
-use crate::statistics::node::NodeProbe;
-use crate::statistics::resources::NodeResources;
 
 /// A node that replicates the leader's message log.
 pub(super) struct Follower<'a> {

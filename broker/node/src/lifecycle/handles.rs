@@ -4,26 +4,26 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
+use warren_auth::{Authenticator, MetricsToken};
+use warren_cluster::ClusterHandle;
 use warren_config::MetricsConfig;
-use warren_core::topology::Topology;
+use warren_engine::connections::Connections;
+use warren_engine::mailbox::metadata::MetadataHandle;
+use warren_engine::mailbox::stopping::Stopping;
+use warren_engine::node_log::backup_needs::BackupNeeds;
+use warren_engine::overload::vhost_quotas::VhostQuotas;
+use warren_engine::shard::drains::Drains;
+use warren_engine::statistics::Statistics;
+use warren_net::port::ListeningPort;
+use warren_resources::alarms::Alarms;
+use warren_resources::clock::Clock;
+use warren_resources::clock::downtime::Downtime;
+use warren_server::AmqpServer;
 use warren_storage::{FileDisk, Retention};
+use warren_telemetry::metrics::Metrics;
+use warren_topology::Topology;
 
-use crate::alarms::Alarms;
-use crate::amqp_server::AmqpServer;
-use crate::authentication::{Authenticator, MetricsToken};
-use crate::clock::Clock;
-use crate::clock::downtime::Downtime;
-use crate::cluster::ClusterHandle;
-use crate::connections::Connections;
-use crate::mailbox::metadata::MetadataHandle;
-use crate::mailbox::stopping::Stopping;
 use crate::metrics_server::{MonitoringHandles, VhostMetrics};
-use crate::network::port::ListeningPort;
-use crate::node_log::backup_needs::BackupNeeds;
-use crate::observability::metrics::Metrics;
-use crate::overload::vhost_quotas::VhostQuotas;
-use crate::shard::drains::Drains;
-use crate::statistics::Statistics;
 
 /// Handles to the parts of a running node. Code that starts a feature clones only the ones that the
 /// feature needs.

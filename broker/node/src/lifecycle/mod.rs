@@ -16,11 +16,11 @@ use std::future::pending;
 
 use tokio::task::JoinHandle;
 use tracing::info;
+use warren_cluster::{Cluster, MustRestart};
 use warren_config::Config;
+use warren_engine::node_log::log::CheckpointTrigger;
 use warren_storage::LogWriter;
 
-use crate::cluster::{Cluster, MustRestart};
-use crate::node_log::log::CheckpointTrigger;
 use follower::MetricsPorts;
 use ports::{Ports, PortsTls, Servers};
 use reload::ReloadedSettings;

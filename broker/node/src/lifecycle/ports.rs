@@ -10,19 +10,18 @@ use futures::future::join_all;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tracing::warn;
+use warren_auth::local_access::refuse_other_clients;
+use warren_cluster::Forwarder;
 use warren_config::{AcceptConfig, Config, Network};
-
-use crate::alarms::memory_limit::process_memory_limit;
-use crate::amqp_server::{self, Admission, AmqpServer};
-use crate::authentication::local_access::refuse_other_clients;
-use crate::cluster::Forwarder;
-use crate::network::acceptor::Acceptor;
-use crate::network::client::ClientSenders;
-use crate::network::http::host;
-use crate::network::http::server::HttpServer;
-use crate::network::port::{ListeningPort, Service, bind};
-use crate::network::tls::ReloadableTls;
-use crate::observability::metrics::Metrics;
+use warren_net::acceptor::Acceptor;
+use warren_net::client::ClientSenders;
+use warren_net::http::host;
+use warren_net::http::server::HttpServer;
+use warren_net::port::{ListeningPort, Service, bind};
+use warren_net::tls::ReloadableTls;
+use warren_resources::alarms::memory_limit::process_memory_limit;
+use warren_server::{Admission, AmqpServer};
+use warren_telemetry::metrics::Metrics;
 
 /// Ports that are bound and waiting for their servers to start.
 pub(super) struct Ports {
@@ -194,7 +193,7 @@ impl Ports {
         for Port { service, acceptor } in self.ports.drain(..) {
             let tls = tls.of(service);
             if matches!(service, Service::Amqp | Service::Amqps) {
-                let listening = amqp_server::listen(acceptor, tls, Arc::clone(amqp), admission);
+                let listening = warren_server::listen(acceptor, tls, Arc::clone(amqp), admission);
                 servers.amqp.push(tokio::spawn(listening));
             } else {
                 let lease = Some(amqp.lease.clone());

@@ -12,9 +12,9 @@ use warren_config::{
     AuthenticationConfig, ClusterConfig, Config, ConfigError, RestoreConfig, Settings, Sources,
 };
 use warren_platform::blocking;
+use warren_telemetry::metrics::Metrics;
 
 use crate::limits::CONFIG_POLL_INTERVAL;
-use crate::observability::metrics::Metrics;
 
 /// Settings that change while the node runs.
 #[derive(Debug, Clone)]

@@ -6,13 +6,13 @@ use futures::future::join_all;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{info, warn};
+use warren_cluster::permit_leading_alone;
 use warren_contract::local_access::LocalAccess;
+use warren_engine::mailbox::dead_letter_flush::{flush, sending_queues};
+use warren_engine::mailbox::inbox::{ShardMessage, ShardStopped};
+use warren_net::http::server::HttpServer;
 
 use super::Node;
-use crate::cluster::permit_leading_alone;
-use crate::mailbox::dead_letter_flush::{flush, sending_queues};
-use crate::mailbox::inbox::{ShardMessage, ShardStopped};
-use crate::network::http::server::HttpServer;
 
 /// How long client connections get to close during a leader change or restart.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_millis(200);

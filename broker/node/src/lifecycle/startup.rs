@@ -9,30 +9,30 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
+use warren_auth::Authenticator;
+use warren_cluster::{ClusterHandle, StoredMember, check_secret, permit_leading_alone};
 use warren_config::{AuthenticationConfig, Config, Sources};
+use warren_engine::consensus::Consensus;
+use warren_engine::node_log::data_directory;
+use warren_engine::node_log::log::{self, OpenedLog};
+use warren_engine::node_log::recovery::RecoveredState;
+use warren_engine::overload::recent_drops::RecentDrops;
+use warren_engine::overload::vhost_quotas::QuotaMeter;
+use warren_net::port::Service;
+use warren_net::socket_memory::SOCKET_MEMORY;
+use warren_net::tls::TlsReloader;
+use warren_resources::alarms::Alarms;
+use warren_resources::alarms::memory_limit::process_memory_limit;
+use warren_resources::clock::Clock;
+use warren_server::Admission;
+use warren_telemetry::metrics::Metrics;
 
 use super::follower::{Follower, FormerFollower};
 use super::tasks::{Resources, start_tasks};
 use super::{Node, banner};
-use crate::alarms::Alarms;
-use crate::alarms::memory_limit::process_memory_limit;
-use crate::amqp_server::Admission;
-use crate::authentication::Authenticator;
-use crate::clock::Clock;
-use crate::cluster::{ClusterHandle, StoredMember, check_secret, permit_leading_alone};
-use crate::consensus::Consensus;
 use crate::lifecycle::ports::{Ports, PortsTls, Servers};
 use crate::lifecycle::reload::{ConfigWatcher, ReloadedSettings};
 use crate::metrics_server;
-use crate::network::port::Service;
-use crate::network::socket_memory::SOCKET_MEMORY;
-use crate::network::tls::TlsReloader;
-use crate::node_log::data_directory;
-use crate::node_log::log::{self, OpenedLog};
-use crate::node_log::recovery::RecoveredState;
-use crate::observability::metrics::Metrics;
-use crate::overload::recent_drops::RecentDrops;
-use crate::overload::vhost_quotas::QuotaMeter;
 
 /// A node whose tasks haven't started yet.
 pub struct Startup {

@@ -12,53 +12,54 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::task::TaskTracker;
 use tracing::error;
 use warren_amqp::RabbitMqVersion;
+use warren_auth::Authenticator;
+use warren_cluster::ClusterHandle;
 use warren_config::{Config, LimitsConfig, PasswordMechanism, RabbitMqCompatibility};
-use warren_core::ShardId;
-use warren_core::limits::MessageLimits;
-use warren_core::session::PasswordMechanisms;
-use warren_core::topology::Topology;
+use warren_engine::connections::Connections;
+use warren_engine::limits::SHARDS;
+use warren_engine::mailbox::inbox::{InboxSender, inbox};
+use warren_engine::mailbox::metadata::{MetadataHandle, MetadataInbox, mailbox};
+use warren_engine::mailbox::signal::ShardSignal;
+use warren_engine::mailbox::stopping::Stopping;
+use warren_engine::metadata::{DeferredRequests, MetadataTask, PendingDeletions};
+use warren_engine::node_log::backup_needs::BackupNeeds;
+use warren_engine::node_log::checkpointer::Checkpointer;
+use warren_engine::node_log::compaction_schedule::CompactionSchedule;
+use warren_engine::node_log::compactor::Compactor;
+use warren_engine::node_log::damage_report::DamageReport;
+use warren_engine::node_log::log::{CheckpointTrigger, NodeLog, OpenedLog};
+use warren_engine::node_log::log_check::{LogCheck, report_missing_files};
+use warren_engine::node_log::recovery::RecoveredState;
+use warren_engine::node_log::stalled_disk::report_stalled_disk;
+use warren_engine::overload::input_memory::InputEviction;
+use warren_engine::overload::publish_volume::PublishVolumes;
+use warren_engine::paging::Paging;
+use warren_engine::shard::dead_letters::{DeadLetterHandles, DeadLetterTask};
+use warren_engine::shard::drains::Drains;
+use warren_engine::shard::entries::Entries;
+use warren_engine::shard::{ShardHandles, ShardParts, ShardTask};
+use warren_engine::statistics::node::NodeProbe;
+use warren_engine::statistics::{self, Statistics};
+use warren_model::ShardId;
+use warren_net::handshakes::Handshakes;
+use warren_net::limits::UNREAD_INTERVAL;
+use warren_net::port::ListeningPort;
+use warren_net::socket_memory::SOCKET_MEMORY;
 use warren_platform::logging;
 use warren_replication::RecordId;
+use warren_resources::alarms::Alarms;
+use warren_resources::alarms::memory::MemoryMonitor;
+use warren_resources::clock::Clock;
+use warren_resources::clock::downtime::Downtime;
+use warren_server::AmqpServer;
+use warren_session::PasswordMechanisms;
+use warren_session::limits::MessageLimits;
 use warren_storage::LogWriter;
+use warren_telemetry::metrics::Metrics;
+use warren_telemetry::traces::Traces;
+use warren_topology::Topology;
 
 use super::Handles;
-use crate::alarms::Alarms;
-use crate::alarms::memory::MemoryMonitor;
-use crate::amqp_server::AmqpServer;
-use crate::authentication::Authenticator;
-use crate::clock::Clock;
-use crate::clock::downtime::Downtime;
-use crate::cluster::ClusterHandle;
-use crate::connections::Connections;
-use crate::limits::{SHARDS, UNREAD_INTERVAL};
-use crate::mailbox::inbox::{InboxSender, inbox};
-use crate::mailbox::metadata::{MetadataHandle, MetadataInbox, mailbox};
-use crate::mailbox::signal::ShardSignal;
-use crate::mailbox::stopping::Stopping;
-use crate::metadata::{DeferredRequests, MetadataTask, PendingDeletions};
-use crate::network::handshakes::Handshakes;
-use crate::network::port::ListeningPort;
-use crate::network::socket_memory::SOCKET_MEMORY;
-use crate::node_log::backup_needs::BackupNeeds;
-use crate::node_log::checkpointer::Checkpointer;
-use crate::node_log::compaction_schedule::CompactionSchedule;
-use crate::node_log::compactor::Compactor;
-use crate::node_log::damage_report::DamageReport;
-use crate::node_log::log::{CheckpointTrigger, NodeLog, OpenedLog};
-use crate::node_log::log_check::{LogCheck, report_missing_files};
-use crate::node_log::recovery::RecoveredState;
-use crate::node_log::stalled_disk::report_stalled_disk;
-use crate::observability::metrics::Metrics;
-use crate::observability::traces::Traces;
-use crate::overload::input_memory::InputEviction;
-use crate::overload::publish_volume::PublishVolumes;
-use crate::paging::Paging;
-use crate::shard::dead_letters::{DeadLetterHandles, DeadLetterTask};
-use crate::shard::drains::Drains;
-use crate::shard::entries::Entries;
-use crate::shard::{ShardHandles, ShardParts, ShardTask};
-use crate::statistics::node::NodeProbe;
-use crate::statistics::{self, Statistics};
 
 /// Resources that the node creates before its tasks.
 pub(super) struct Resources {
@@ -213,10 +214,13 @@ fn create_handles(
         listening,
         cluster,
     } = resources;
+    let metadata = senders.metadata.clone();
     let authentication = Arc::new(Authenticator::start(
         config,
         Arc::clone(&topology),
-        senders.metadata.clone(),
+        Box::new(move |request| {
+            drop(metadata.request(warren_session::MetadataRequest::Topology(request)))
+        }),
         metrics.clone(),
         Arc::clone(&alarms),
     ));

@@ -8,9 +8,9 @@ use axum::body::Body;
 use axum::http::{Request, StatusCode};
 use tower::ServiceExt;
 use warren_config::{Config, ListenersConfig, Sources};
+use warren_telemetry::limits::SCRAPES;
 
 use super::{Node, Startup};
-use crate::limits::SCRAPES;
 
 async fn start(data_dir: &Path) -> Node {
     let free: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();

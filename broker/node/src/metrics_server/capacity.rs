@@ -3,11 +3,11 @@
 
 use rustix::time::{ClockId, clock_gettime};
 use warren_budget::Class;
-use warren_core::limits::GLOBAL_PARAMETERS;
-use warren_core::topology::Topology;
+use warren_resources::alarms::Alarms;
+use warren_topology::Topology;
+use warren_topology::limits::GLOBAL_PARAMETERS;
 
-use super::text::{Family, TextWriter};
-use crate::alarms::Alarms;
+use super::families::{Families, Family};
 
 const CPU_SECONDS: Family =
     Family::counter("process_cpu_seconds_total", "Process CPU time in seconds");
@@ -33,24 +33,24 @@ const PARAMETERS_MAX: Family = Family::gauge(
 );
 
 /// Writes the metrics in Prometheus' text format.
-pub(super) fn write(text: &mut TextWriter, topology: &Topology, alarms: &Alarms) {
+pub(super) fn write(out: &mut Families, topology: &Topology, alarms: &Alarms) {
     let used = clock_gettime(ClockId::ProcessCPUTime);
     let cpu_seconds = used.tv_sec as f64 + used.tv_nsec as f64 / 1e9;
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     let parameters = topology.global_parameters().count();
-    let mut own = TextWriter::new("warren_");
-    own.one(&CPU_SECONDS, &[], cpu_seconds);
-    own.one(&CPUS, &[], cpus as f64);
+    let prefix = out.replace_prefix("warren_");
+    out.one(&CPU_SECONDS, &[], cpu_seconds);
+    out.one(&CPUS, &[], cpus as f64);
     let usages = Class::ALL.map(|class| ([("class", class.name())], alarms.budget.usage(class)));
-    own.family(&BUDGET_USED);
+    out.family(&BUDGET_USED);
     for (labels, usage) in &usages {
-        own.sample(BUDGET_USED.name, labels, usage.charged as f64);
+        out.sample(labels, usage.charged as f64);
     }
-    own.family(&BUDGET_LIMIT);
+    out.family(&BUDGET_LIMIT);
     for (labels, usage) in &usages {
-        own.sample(BUDGET_LIMIT.name, labels, usage.capacity as f64);
+        out.sample(labels, usage.capacity as f64);
     }
-    own.one(&PARAMETERS, &[], parameters as f64);
-    own.one(&PARAMETERS_MAX, &[], GLOBAL_PARAMETERS as f64);
-    text.append(&own.take());
+    out.one(&PARAMETERS, &[], parameters as f64);
+    out.one(&PARAMETERS_MAX, &[], GLOBAL_PARAMETERS as f64);
+    out.replace_prefix(prefix);
 }

@@ -1,7 +1,8 @@
 //! Metrics of connections and channels.
 
-use super::text::{Family, Kind};
-use crate::statistics::{ChannelReport, ConnectionReport};
+use warren_engine::statistics::{ChannelReport, ConnectionReport};
+
+use super::families::Family;
 
 /// A metric of one connection.
 pub(super) struct ConnectionFamily {
@@ -22,7 +23,7 @@ pub(super) struct ChannelFamily {
 macro_rules! families {
     ($type:ident: $($kind:ident $selected_by:literal $name:literal, $of:expr, $help:literal;)*) => {
         [$($type {
-            family: Family { name: $name, kind: Kind::$kind, help: $help },
+            family: Family::$kind($name, $help),
             selected_by: $selected_by,
             of: $of,
         },)*]
@@ -31,54 +32,54 @@ macro_rules! families {
 
 /// Traffic of a connection.
 pub(super) const CONNECTIONS: [ConnectionFamily; 5] = families! { ConnectionFamily:
-    Counter "connection_coarse_metrics" "connection_incoming_bytes_total", |it| it.metered.received_bytes as f64,
+    counter "connection_coarse_metrics" "connection_incoming_bytes_total", |it| it.metered.received_bytes as f64,
         "Bytes received by connections";
-    Counter "connection_coarse_metrics" "connection_outgoing_bytes_total", |it| it.metered.sent_bytes as f64,
+    counter "connection_coarse_metrics" "connection_outgoing_bytes_total", |it| it.metered.sent_bytes as f64,
         "Bytes sent by connections";
-    Counter "connection_metrics" "connection_incoming_packets_total", |it| it.metered.received_count as f64,
+    counter "connection_metrics" "connection_incoming_packets_total", |it| it.metered.received_count as f64,
         "Socket reads that returned data";
-    Counter "connection_metrics" "connection_outgoing_packets_total", |it| it.metered.sent_count as f64,
+    counter "connection_metrics" "connection_outgoing_packets_total", |it| it.metered.sent_count as f64,
         "Socket writes";
-    Gauge "connection_metrics" "connection_channels",
+    gauge "connection_metrics" "connection_channels",
         |it| it.session.as_ref().map_or(0, |session| session.channels.len()) as f64,
         "Channels open on connections";
 };
 
 /// Traffic of a channel.
 pub(super) const CHANNELS: [ChannelFamily; 18] = families! { ChannelFamily:
-    Gauge "channel_metrics" "channel_consumers", |it| it.channel.consumer_count as f64, "Consumers on channels";
-    Gauge "channel_metrics" "channel_messages_unacked", |it| it.channel.unacknowledged as f64,
+    gauge "channel_metrics" "channel_consumers", |it| it.channel.consumer_count as f64, "Consumers on channels";
+    gauge "channel_metrics" "channel_messages_unacked", |it| it.channel.unacknowledged as f64,
         "Unacknowledged messages delivered on channels";
-    Gauge "channel_metrics" "channel_messages_unconfirmed", |it| it.channel.unconfirmed as f64,
+    gauge "channel_metrics" "channel_messages_unconfirmed", |it| it.channel.unconfirmed as f64,
         "Unconfirmed messages published on channels";
-    Gauge "channel_metrics" "channel_messages_uncommitted", |it| it.channel.uncommitted as f64,
+    gauge "channel_metrics" "channel_messages_uncommitted", |it| it.channel.uncommitted as f64,
         "Messages published in uncommitted transactions";
-    Gauge "channel_metrics" "channel_acks_uncommitted", |it| it.channel.acks_uncommitted as f64,
+    gauge "channel_metrics" "channel_acks_uncommitted", |it| it.channel.acks_uncommitted as f64,
         "Acknowledgements in uncommitted transactions";
-    Gauge "channel_metrics" "consumer_prefetch", |it| f64::from(it.channel.prefetch_count),
+    gauge "channel_metrics" "consumer_prefetch", |it| f64::from(it.channel.prefetch_count),
         "Prefetch limit for each new consumer on the channel; 0 means unlimited";
-    Gauge "channel_metrics" "channel_prefetch", |it| f64::from(it.channel.global_prefetch_count),
+    gauge "channel_metrics" "channel_prefetch", |it| f64::from(it.channel.global_prefetch_count),
         "Prefetch limit shared by all consumers on the channel; 0 means unlimited";
-    Counter "channel_exchange_metrics" "channel_messages_published_total", |it| it.channel.counters.published as f64,
+    counter "channel_exchange_metrics" "channel_messages_published_total", |it| it.channel.counters.published as f64,
         "Messages published on channels";
-    Counter "channel_exchange_metrics" "channel_messages_confirmed_total", |it| it.channel.counters.confirmed as f64,
+    counter "channel_exchange_metrics" "channel_messages_confirmed_total", |it| it.channel.counters.confirmed as f64,
         "Confirmed messages published on channels";
-    Counter "channel_exchange_metrics" "channel_messages_unroutable_returned_total",
+    counter "channel_exchange_metrics" "channel_messages_unroutable_returned_total",
         |it| it.channel.counters.returned as f64, "Unroutable mandatory messages returned to publishers";
-    Counter "channel_exchange_metrics" "channel_messages_unroutable_dropped_total",
+    counter "channel_exchange_metrics" "channel_messages_unroutable_dropped_total",
         |it| it.channel.counters.dropped as f64, "Unroutable messages dropped";
-    Counter "channel_queue_metrics" "channel_get_ack_total", |it| it.channel.counters.got as f64,
+    counter "channel_queue_metrics" "channel_get_ack_total", |it| it.channel.counters.got as f64,
         "Messages fetched on channels by basic.get with manual acknowledgement";
-    Counter "channel_queue_metrics" "channel_get_total", |it| it.channel.counters.got_no_ack as f64,
+    counter "channel_queue_metrics" "channel_get_total", |it| it.channel.counters.got_no_ack as f64,
         "Messages fetched on channels by basic.get with automatic acknowledgement";
-    Counter "channel_queue_metrics" "channel_get_empty_total", |it| it.channel.counters.get_empty as f64,
+    counter "channel_queue_metrics" "channel_get_empty_total", |it| it.channel.counters.get_empty as f64,
         "basic.get requests that found no message";
-    Counter "channel_queue_metrics" "channel_messages_delivered_ack_total", |it| it.channel.counters.delivered as f64,
+    counter "channel_queue_metrics" "channel_messages_delivered_ack_total", |it| it.channel.counters.delivered as f64,
         "Messages delivered to consumers with manual acknowledgement";
-    Counter "channel_queue_metrics" "channel_messages_delivered_total",
+    counter "channel_queue_metrics" "channel_messages_delivered_total",
         |it| it.channel.counters.delivered_no_ack as f64, "Messages delivered to consumers with automatic acknowledgement";
-    Counter "channel_queue_metrics" "channel_messages_redelivered_total",
+    counter "channel_queue_metrics" "channel_messages_redelivered_total",
         |it| it.channel.counters.redelivered as f64, "Redelivered messages";
-    Counter "channel_queue_metrics" "channel_messages_acked_total", |it| it.channel.counters.acknowledged as f64,
+    counter "channel_queue_metrics" "channel_messages_acked_total", |it| it.channel.counters.acknowledged as f64,
         "Messages acknowledged on channels";
 };

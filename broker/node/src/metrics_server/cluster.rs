@@ -1,7 +1,8 @@
 //! Metrics of the cluster. Followers report them, too.
 
-use super::text::{Family, TextWriter};
-use crate::cluster::{ClusterReport, MemberReport};
+use warren_cluster::{ClusterReport, MemberReport};
+
+use super::families::{Families, Family};
 
 const PREFIX: &str = "warren_cluster_";
 
@@ -37,34 +38,34 @@ const MEMBER_LAG: Family = Family::gauge(
 );
 
 /// Writes the metrics of the cluster in Prometheus' text format.
-pub(super) fn write(text: &mut TextWriter, report: &ClusterReport) {
-    let mut own = TextWriter::new(PREFIX);
-    own.one(&IS_LEADER, &[], f64::from(u8::from(report.leads)));
-    own.one(&TERM, &[], report.term as f64);
-    own.one(&LAST_RECORD, &[], report.last_record as f64);
+pub(super) fn write(out: &mut Families, report: &ClusterReport) {
+    let prefix = out.replace_prefix(PREFIX);
+    out.one(&IS_LEADER, &[], f64::from(u8::from(report.leads)));
+    out.one(&TERM, &[], report.term as f64);
+    out.one(&LAST_RECORD, &[], report.last_record as f64);
     let is_connected = f64::from(u8::from(report.lag.is_some()));
-    own.one(&LEADER_CONNECTED, &[], is_connected);
+    out.one(&LEADER_CONNECTED, &[], is_connected);
     if let Some(lag) = report.lag {
-        own.one(&LAG, &[], lag as f64);
+        out.one(&LAG, &[], lag as f64);
     }
-    own.one(&STALLED, &[], report.stalls.own.as_secs_f64());
-    own.one(&PAUSED, &[], report.stalls.without_lease.as_secs_f64());
+    out.one(&STALLED, &[], report.stalls.own.as_secs_f64());
+    out.one(&PAUSED, &[], report.stalls.without_lease.as_secs_f64());
     if !report.members.is_empty() {
-        write_members(&mut own, &report.members);
+        write_members(out, &report.members);
     }
-    text.append(&own.take());
+    out.replace_prefix(prefix);
 }
 
-fn write_members(text: &mut TextWriter, members: &[MemberReport]) {
+fn write_members(out: &mut Families, members: &[MemberReport]) {
     let names: Vec<String> = members.iter().map(member_name).collect();
-    text.family(&MEMBER_CONNECTED);
+    out.family(&MEMBER_CONNECTED);
     for (member, name) in members.iter().zip(&names) {
         let answers = f64::from(u8::from(member.answers));
-        text.sample(MEMBER_CONNECTED.name, &[("member", name)], answers);
+        out.sample(&[("member", name)], answers);
     }
-    text.family(&MEMBER_LAG);
+    out.family(&MEMBER_LAG);
     for (member, name) in members.iter().zip(&names) {
-        text.sample(MEMBER_LAG.name, &[("member", name)], member.lag as f64);
+        out.sample(&[("member", name)], member.lag as f64);
     }
 }
 

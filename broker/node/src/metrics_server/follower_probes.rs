@@ -19,18 +19,18 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::timeout;
+use warren_cluster::{ClusterReport, CopiedBytes, FollowerState, LocalNode};
 use warren_contract::survey::{Diagnosis, Survey};
+use warren_engine::statistics::node::NodeProbe;
+use warren_net::http::server;
 use warren_replication::{Member, SharedMember};
+use warren_telemetry::metrics::Metrics;
+use warren_telemetry::problems::ProblemKind;
 
 use super::{TEXT, page_response};
-use crate::cluster::{ClusterReport, CopiedBytes, FollowerState, LocalNode};
 use crate::limits::READY_TIMEOUT;
 use crate::metrics_server::pages;
 use crate::metrics_server::streamed_page::CachedPage;
-use crate::network::http::server;
-use crate::observability::metrics::Metrics;
-use crate::observability::problems::ProblemKind;
-use crate::statistics::node::NodeProbe;
 
 /// Maximum replication lag of a ready follower, in records. A busy leader appends this many in
 /// about a second.

@@ -3,6 +3,7 @@
 mod capacity;
 mod clients;
 mod cluster;
+mod families;
 pub(crate) mod follower_probes;
 mod node;
 mod pages;
@@ -10,7 +11,6 @@ mod probes;
 mod queues;
 mod selection;
 mod streamed_page;
-mod text;
 mod vhosts;
 
 use std::net::Ipv4Addr;
@@ -28,20 +28,20 @@ use axum::{Extension, Router};
 use parking_lot::Mutex;
 use tower::ServiceExt;
 use tracing::error;
+use warren_auth::{Authenticator, LoginError, MetricsAccess, MetricsToken};
 use warren_budget::Class;
-use warren_core::topology::Topology;
+use warren_cluster::ClusterHandle;
+use warren_engine::connections::Connections;
+use warren_engine::mailbox::stopping::Stopping;
+use warren_engine::overload::vhost_quotas::VhostQuotas;
+use warren_engine::statistics::Statistics;
+use warren_net::http::{query_pairs, server};
+use warren_resources::alarms::Alarms;
+use warren_telemetry::metrics::Metrics;
+use warren_topology::Topology;
 
-use crate::alarms::Alarms;
-use crate::authentication::{Authenticator, LoginError, MetricsAccess, MetricsToken};
-use crate::cluster::ClusterHandle;
-use crate::connections::Connections;
-use crate::mailbox::stopping::Stopping;
 use crate::metrics_server::selection::Selection;
 use crate::metrics_server::streamed_page::CachedPage;
-use crate::network::http::{query_pairs, server};
-use crate::observability::metrics::Metrics;
-use crate::overload::vhost_quotas::VhostQuotas;
-use crate::statistics::Statistics;
 
 /// The content type of Prometheus' text format.
 pub const TEXT: [(http::HeaderName, &str); 1] = [(
@@ -122,7 +122,10 @@ struct CachedPages {
     all: CachedPage,
 }
 
-impl FromRequestParts<Arc<MonitoringHandles>> for MetricsAccess {
+/// Extracts what a request's token may see.
+struct Access(MetricsAccess);
+
+impl FromRequestParts<Arc<MonitoringHandles>> for Access {
     type Rejection = Response;
 
     async fn from_request_parts(
@@ -135,7 +138,7 @@ impl FromRequestParts<Arc<MonitoringHandles>> for MetricsAccess {
             |client| client.address.ip(),
         );
         match handles.metrics_token.access(&parts.headers, peer).await {
-            Ok(access) => Ok(access),
+            Ok(access) => Ok(Self(access)),
             Err(LoginError::Secret { .. }) => {
                 Err(unavailable("the broker cannot read metrics.token_file\n"))
             }
@@ -151,7 +154,7 @@ impl FromRequestParts<Arc<MonitoringHandles>> for MetricsAccess {
 async fn metrics(
     State(handles): State<Arc<MonitoringHandles>>,
     Extension(cached): Extension<CachedPages>,
-    access: MetricsAccess,
+    Access(access): Access,
 ) -> Response {
     let cached = match access {
         MetricsAccess::Totals => cached.totals,
@@ -177,7 +180,7 @@ pub fn page_response(page: Result<Bytes, prometheus::Error>) -> Response {
 /// Responds with a sample for each object.
 async fn metrics_per_object(
     State(handles): State<Arc<MonitoringHandles>>,
-    access: MetricsAccess,
+    Access(access): Access,
 ) -> Response {
     objects(handles, access, Selection::all())
 }
@@ -186,7 +189,7 @@ async fn metrics_per_object(
 async fn metrics_detailed(
     State(handles): State<Arc<MonitoringHandles>>,
     RawQuery(query): RawQuery,
-    access: MetricsAccess,
+    Access(access): Access,
 ) -> Response {
     match Selection::from_query(query_pairs(query.as_deref().unwrap_or_default())) {
         Ok(selection) => objects(handles, access, selection),

@@ -1,19 +1,27 @@
 //! The pages for Prometheus, with RabbitMQ's names. `/metrics` has totals. `/metrics/per-object`
 //! and `/metrics/detailed` have a sample for each object.
 //!
-//! The per-object pages are streamed in chunks of [`SCRAPE_PIECE_BYTES`], one shard's queues at a
+//! The per-object pages are streamed in chunks of [`SCRAPE_CHUNK_SAMPLES`], one shard's queues at a
 //! time. Their memory use does not depend on the number of queues.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::body::{Body, Bytes};
+use warren_auth::MetricsAccess;
+use warren_cluster::ClusterReport;
 use warren_contract::node::{RABBITMQ_VERSION, name};
-use warren_core::ShardId;
-use warren_core::queue::{DeadLetterReason, DeadLettering, QueueFilter, QueueKind, ShardSummary};
-use warren_core::topology::{QueueRecord, Topology};
+use warren_engine::mailbox::signal::ShardReport;
+use warren_engine::statistics;
+use warren_engine::statistics::node::NodeReport;
+use warren_model::ShardId;
+use warren_queue::{DeadLetterReason, DeadLettering, QueueFilter, QueueKind, ShardSummary};
+use warren_resources::alarms::memory;
+use warren_telemetry::metrics::Metrics;
+use warren_topology::{QueueRecord, Topology};
 
 use super::clients::{CHANNELS, CONNECTIONS};
+use super::families::{Families, Family};
 use super::node::{self, NODE, NodeView, RAFT, RAFT_SYSTEMS};
 use super::queues::{
     COUNTERS, DELAYED, GAUGES, GLOBAL, HEAD_TIMESTAMP, KINDS, NEEDS_CONSUMERS, OLDEST_AGE,
@@ -21,16 +29,8 @@ use super::queues::{
 };
 use super::selection::Selection;
 use super::streamed_page::{self, ChunkSender, ReaderGone};
-use super::text::{Family, TextWriter};
 use super::{MonitoringHandles, capacity, cluster, vhosts};
-use crate::alarms::memory;
-use crate::authentication::MetricsAccess;
-use crate::cluster::ClusterReport;
-use crate::limits::SCRAPE_PIECE_BYTES;
-use crate::mailbox::signal::ShardReport;
-use crate::observability::metrics::Metrics;
-use crate::statistics;
-use crate::statistics::node::NodeReport;
+use crate::limits::SCRAPE_CHUNK_SAMPLES;
 
 const PREFIX: &str = "rabbitmq_";
 const DETAILED_PREFIX: &str = "rabbitmq_detailed_";
@@ -101,23 +101,23 @@ const STRATEGIES: [(DeadLettering, &str); 3] = [
 /// Returns the page `/metrics`.
 ///
 /// # Errors
-/// A metric cannot be written as text, which is a bug.
+/// A metric cannot be written as out, which is a bug.
 pub(crate) async fn aggregated(
     handles: &MonitoringHandles,
     access: MetricsAccess,
 ) -> Result<String, prometheus::Error> {
     let view = view(handles).await;
     let summary = statistics::sum(&view.shards);
-    let mut text = TextWriter::new(PREFIX);
-    info(&mut text, "aggregated");
-    write_node(&mut text, &view, &Selection::all());
+    let mut out = Families::new(PREFIX);
+    info(&mut out, "aggregated");
+    write_node(&mut out, &view, &Selection::all());
     for family in node::CHANNEL_SUMS {
-        text.one(&family.family, family.labels, (family.of)(&view));
+        out.one(&family.family, family.labels, (family.of)(&view));
     }
-    connection_sums(&mut text, handles, &view);
+    connection_sums(&mut out, handles, &view);
     for QueueFamily { family, total, .. } in GAUGES.iter().chain(&COUNTERS) {
         if let Some(total) = total {
-            text.one(family, &[], total(&summary));
+            out.one(family, &[], total(&summary));
         }
     }
     let published: u64 = handles
@@ -126,34 +126,34 @@ pub(crate) async fn aggregated(
         .values()
         .map(|exchange| exchange.counters.published_in)
         .sum();
-    text.one(&EXCHANGE_PUBLISHED, &[], published as f64);
-    write_global(&mut text, &summary, handles.metrics.dead_letters_arrived());
-    node::message_sizes(&view, &mut text);
-    write_raft(&mut text, &view.shards, false);
-    cluster::write(&mut text, &handles.cluster.report());
-    capacity::write(&mut text, &handles.topology.load(), &handles.alarms);
+    out.one(&EXCHANGE_PUBLISHED, &[], published as f64);
+    write_global(&mut out, &summary, handles.metrics.dead_letters_arrived());
+    node::message_sizes(&view, &mut out);
+    write_raft(&mut out, &view.shards, false);
+    cluster::write(&mut out, &handles.cluster.report());
+    capacity::write(&mut out, &handles.topology.load(), &handles.alarms);
     if access == MetricsAccess::All {
-        vhosts::write(&mut text, handles, &Selection::all());
+        vhosts::write(&mut out, handles, &Selection::all());
     }
-    text.append(
-        &handles
+    out.extend(
+        handles
             .metrics
-            .render(view.report.log_segments, view.report.log_bytes)?,
+            .gather(view.report.log_segments, view.report.log_bytes),
     );
-    Ok(text.take())
+    out.encode()
 }
 
 /// Returns the page `/metrics` of a follower. The metrics of queues and clients exist on the leader only.
 ///
 /// # Errors
-/// A metric cannot be written as text, which is a bug.
+/// A metric cannot be written as out, which is a bug.
 pub(crate) fn follower(
     metrics: &Metrics,
     report: NodeReport,
     cluster: &ClusterReport,
 ) -> Result<String, prometheus::Error> {
-    let mut text = TextWriter::new(PREFIX);
-    info(&mut text, "aggregated");
+    let mut out = Families::new(PREFIX);
+    info(&mut out, "aggregated");
     let view = NodeView {
         report,
         memory_used: memory::resident_bytes().unwrap_or_default(),
@@ -161,11 +161,11 @@ pub(crate) fn follower(
     };
     let of_process = NODE.iter().filter(|family| family.is_of_process());
     for family in of_process {
-        text.one(&family.family, family.labels, (family.of)(&view));
+        out.one(&family.family, family.labels, (family.of)(&view));
     }
-    cluster::write(&mut text, cluster);
-    text.append(&metrics.render(report.log_segments, report.log_bytes)?);
-    Ok(text.take())
+    cluster::write(&mut out, cluster);
+    out.extend(metrics.gather(report.log_segments, report.log_bytes));
+    out.encode()
 }
 
 /// Returns the page `/metrics/per-object`, or `/metrics/detailed` with a selection.
@@ -183,7 +183,7 @@ pub(crate) fn objects(
         PageWriter {
             handles,
             selection,
-            text: TextWriter::new(page),
+            out: Families::new(page),
             pieces,
         }
         .write()
@@ -219,31 +219,31 @@ async fn view(handles: &MonitoringHandles) -> NodeView {
 }
 
 /// Writes the identity of the node. These metrics have the same names on every page.
-fn info(text: &mut TextWriter, endpoint: &str) {
+fn info(out: &mut Families, endpoint: &str) {
     let identity = [
         ("rabbitmq_node", name()),
         ("rabbitmq_cluster", name()),
         ("rabbitmq_endpoint", endpoint),
     ];
-    text.one(&IDENTITY, &identity, 1.0);
+    out.one(&IDENTITY, &identity, 1.0);
     let build = [
         ("rabbitmq_version", RABBITMQ_VERSION),
         ("warren_version", env!("CARGO_PKG_VERSION")),
     ];
-    text.one(&BUILD, &build, 1.0);
+    out.one(&BUILD, &build, 1.0);
 }
 
-fn write_node(text: &mut TextWriter, view: &NodeView, selection: &Selection) {
+fn write_node(out: &mut Families, view: &NodeView, selection: &Selection) {
     for family in NODE
         .iter()
         .filter(|family| selection.asks_for(&[family.selected_by]))
     {
-        text.one(&family.family, family.labels, (family.of)(view));
+        out.one(&family.family, family.labels, (family.of)(view));
     }
 }
 
 /// Writes the traffic of all connections, including closed ones.
-fn connection_sums(text: &mut TextWriter, handles: &MonitoringHandles, view: &NodeView) {
+fn connection_sums(out: &mut Families, handles: &MonitoringHandles, view: &NodeView) {
     let mut received_bytes = view.traffic.closed_received_bytes;
     let mut sent_bytes = view.traffic.closed_sent_bytes;
     let mut received_count = view.traffic.closed_received_count;
@@ -263,25 +263,21 @@ fn connection_sums(text: &mut TextWriter, handles: &MonitoringHandles, view: &No
         view.channels,
     ];
     for (family, sum) in CONNECTIONS.iter().zip(sums) {
-        text.one(&family.family, &[], sum as f64);
+        out.one(&family.family, &[], sum as f64);
     }
 }
 
 /// Writes RabbitMQ's counters by protocol and queue type.
-fn write_global(text: &mut TextWriter, summary: &ShardSummary, arrived: u64) {
+fn write_global(out: &mut Families, summary: &ShardSummary, arrived: u64) {
     for global in GLOBAL {
-        text.family(&global.family);
+        out.family(&global.family);
         for (kind, queue_type) in KINDS {
             let labels = [("protocol", "amqp091"), ("queue_type", queue_type)];
-            text.sample(
-                global.family.name,
-                &labels,
-                (global.of)(&summary.by_kind[kind as usize]) as f64,
-            );
+            out.sample(&labels, (global.of)(&summary.by_kind[kind as usize]) as f64);
         }
     }
     for (family, reason) in DEATHS {
-        text.family(&family);
+        out.family(&family);
         for (kind, queue_type) in &KINDS[..2] {
             for (strategy, strategy_name) in STRATEGIES.iter().filter(|(strategy, _)| {
                 *kind == QueueKind::Quorum || *strategy != DeadLettering::AtLeastOnce
@@ -290,8 +286,7 @@ fn write_global(text: &mut TextWriter, summary: &ShardSummary, arrived: u64) {
                     ("queue_type", *queue_type),
                     ("dead_letter_strategy", *strategy_name),
                 ];
-                text.sample(
-                    family.name,
+                out.sample(
                     &labels,
                     summary.dead_letters.of(*kind, *strategy, reason) as f64,
                 );
@@ -302,15 +297,15 @@ fn write_global(text: &mut TextWriter, summary: &ShardSummary, arrived: u64) {
         ("queue_type", "rabbit_quorum_queue"),
         ("dead_letter_strategy", "at_least_once"),
     ];
-    text.one(&CONFIRMED, &labels, arrived as f64);
+    out.one(&CONFIRMED, &labels, arrived as f64);
 }
 
 /// Writes the Raft metrics under both their old and new names: per group if `each` is set,
 /// otherwise aggregated by kind of group.
-fn write_raft(text: &mut TextWriter, shards: &[ShardReport], each: bool) {
+fn write_raft(out: &mut Families, shards: &[ShardReport], each: bool) {
     for raft in RAFT {
         for family in [raft.old, raft.new] {
-            text.family(&family);
+            out.family(&family);
             if each {
                 for shard in shards {
                     let ((module, system), number) =
@@ -320,7 +315,7 @@ fn write_raft(text: &mut TextWriter, shards: &[ShardReport], each: bool) {
                         ("ra_system", system),
                         ("shard", &number),
                     ];
-                    text.sample(family.name, &labels, (raft.of)(shard));
+                    out.sample(&labels, (raft.of)(shard));
                 }
                 continue;
             }
@@ -329,8 +324,7 @@ fn write_raft(text: &mut TextWriter, shards: &[ShardReport], each: bool) {
                     .iter()
                     .filter(|shard| raft_system(shard).1 == ra_system);
                 let values: Vec<f64> = of_system.map(raft.of).collect();
-                text.sample(
-                    family.name,
+                out.sample(
                     &[("module", module), ("ra_system", ra_system)],
                     (raft.total)(&values),
                 );
@@ -343,46 +337,45 @@ fn write_raft(text: &mut TextWriter, shards: &[ShardReport], each: bool) {
 struct PageWriter {
     handles: Arc<MonitoringHandles>,
     selection: Selection,
-    text: TextWriter,
+    out: Families,
     pieces: ChunkSender,
 }
 
 impl PageWriter {
     async fn write(&mut self) -> Result<(), ReaderGone> {
         let topology = self.handles.topology.load_full();
-        let mut own = TextWriter::new(PREFIX);
+        let prefix = self.out.replace_prefix(PREFIX);
         info(
-            &mut own,
+            &mut self.out,
             if self.selection.is_all() {
                 "per-object"
             } else {
                 "detailed"
             },
         );
-        self.text.append(&own.take());
+        self.out.replace_prefix(prefix);
         let view = view(&self.handles).await;
-        write_node(&mut self.text, &view, &self.selection);
+        write_node(&mut self.out, &view, &self.selection);
         if self.selection.asks_for(&["ra_metrics"]) {
-            write_raft(&mut self.text, &view.shards, true);
+            write_raft(&mut self.out, &view.shards, true);
         }
         if self.selection.is_all() {
             let summary = statistics::sum(&view.shards);
             write_global(
-                &mut self.text,
+                &mut self.out,
                 &summary,
                 self.handles.metrics.dead_letters_arrived(),
             );
-            node::message_sizes(&view, &mut self.text);
-            cluster::write(&mut self.text, &self.handles.cluster.report());
-            // `/metrics` reports the same error if one of these metrics cannot be written.
-            let own = self
-                .handles
-                .metrics
-                .render(view.report.log_segments, view.report.log_bytes);
-            self.text.append(&own.unwrap_or_default());
+            node::message_sizes(&view, &mut self.out);
+            cluster::write(&mut self.out, &self.handles.cluster.report());
+            self.out.extend(
+                self.handles
+                    .metrics
+                    .gather(view.report.log_segments, view.report.log_bytes),
+            );
         }
         if self.selection.asks_for(&["vhost_limits"]) {
-            vhosts::write(&mut self.text, &self.handles, &self.selection);
+            vhosts::write(&mut self.out, &self.handles, &self.selection);
         }
         self.flush_if_full().await?;
         self.write_queues(&topology).await?;
@@ -398,21 +391,21 @@ impl PageWriter {
             .chain(&COUNTERS)
             .filter(|family| self.selection.asks_for(family.selected_by));
         for family in families.collect::<Vec<_>>() {
-            self.text.family(&family.family);
+            self.out.family(&family.family);
             let filter = QueueFilter {
                 head_timestamps: family.family.name == HEAD_TIMESTAMP,
                 ..QueueFilter::default()
             };
-            self.write_queue_samples(topology, filter, |queue, text, labels| {
+            self.write_queue_samples(topology, filter, |queue, out, labels| {
                 if let Some(value) = (family.of)(queue) {
-                    text.sample(family.family.name, labels, value);
+                    out.sample(labels, value);
                 }
             })
             .await?;
         }
         if self.selection.asks_for(&["queue_metrics"]) {
-            self.text.family(&QUEUE_INFO);
-            self.write_queue_samples(topology, QueueFilter::default(), |queue, text, labels| {
+            self.out.family(&QUEUE_INFO);
+            self.write_queue_samples(topology, QueueFilter::default(), |queue, out, labels| {
                 let kind = topology.settings(&queue.record).kind;
                 let queue_type = KINDS
                     .iter()
@@ -425,7 +418,7 @@ impl PageWriter {
                     ("queue_type", queue_type),
                     ("membership", "leader"),
                 ];
-                text.sample(QUEUE_INFO.name, &labels, 1.0);
+                out.sample(&labels, 1.0);
             })
             .await?;
             self.write_backlog_health(topology).await?;
@@ -437,20 +430,20 @@ impl PageWriter {
 
     /// Writes what the alerts need to judge a backlog. RabbitMQ has no such metrics, hence Warren's prefix.
     async fn write_backlog_health(&mut self, topology: &Topology) -> Result<(), ReaderGone> {
-        let prefix = self.text.replace_prefix("warren_");
-        self.text.family(&OLDEST_AGE);
-        self.write_queue_samples(topology, QueueFilter::default(), |queue, text, labels| {
+        let prefix = self.out.replace_prefix("warren_");
+        self.out.family(&OLDEST_AGE);
+        self.write_queue_samples(topology, QueueFilter::default(), |queue, out, labels| {
             let age_ms = queue.statistics.oldest.map_or(0, |oldest| oldest.age_ms);
-            text.sample(OLDEST_AGE.name, labels, (age_ms / 1_000) as f64);
+            out.sample(labels, (age_ms / 1_000) as f64);
         })
         .await?;
-        self.text.family(&NEEDS_CONSUMERS);
-        self.write_queue_samples(topology, QueueFilter::default(), |queue, text, labels| {
+        self.out.family(&NEEDS_CONSUMERS);
+        self.write_queue_samples(topology, QueueFilter::default(), |queue, out, labels| {
             let needs_consumers = needs_consumers(queue, &topology.settings(&queue.record));
-            text.sample(NEEDS_CONSUMERS.name, labels, f64::from(needs_consumers));
+            out.sample(labels, f64::from(needs_consumers));
         })
         .await?;
-        self.text.replace_prefix(prefix);
+        self.out.replace_prefix(prefix);
         Ok(())
     }
 
@@ -460,17 +453,17 @@ impl PageWriter {
         if !topology.queues().any(has_key) {
             return Ok(());
         }
-        let prefix = self.text.replace_prefix("warren_");
+        let prefix = self.out.replace_prefix("warren_");
         for (family, of) in ORDERING {
-            self.text.family(&family);
-            self.write_queue_samples(topology, QueueFilter::default(), |queue, text, labels| {
+            self.out.family(&family);
+            self.write_queue_samples(topology, QueueFilter::default(), |queue, out, labels| {
                 if let Some(keys) = &queue.statistics.keys {
-                    text.sample(family.name, labels, of(keys) as f64);
+                    out.sample(labels, of(keys) as f64);
                 }
             })
             .await?;
         }
-        self.text.replace_prefix(prefix);
+        self.out.replace_prefix(prefix);
         Ok(())
     }
 
@@ -488,18 +481,17 @@ impl PageWriter {
         if queues.is_empty() {
             return Ok(());
         }
-        let prefix = self.text.replace_prefix("warren_");
+        let prefix = self.out.replace_prefix("warren_");
         for (family, of) in DELAYED {
-            self.text.family(&family);
+            self.out.family(&family);
             for queue in &queues {
                 let exchange = queue.record.delayed_exchange().unwrap_or_default();
                 let labels = [("vhost", &*queue.record.vhost), ("exchange", exchange)];
-                self.text
-                    .sample(family.name, &labels, of(&queue.statistics) as f64);
+                self.out.sample(&labels, of(&queue.statistics) as f64);
                 self.flush_if_full().await?;
             }
         }
-        self.text.replace_prefix(prefix);
+        self.out.replace_prefix(prefix);
         Ok(())
     }
 
@@ -507,7 +499,7 @@ impl PageWriter {
         &mut self,
         topology: &Topology,
         mut filter: QueueFilter,
-        write: impl Fn(&statistics::QueueReport, &mut TextWriter, &[(&str, &str); 2]),
+        write: impl Fn(&statistics::QueueReport, &mut Families, &[(&str, &str); 2]),
     ) -> Result<(), ReaderGone> {
         // One tenant's scrape must not have to visit every tenant's queues.
         if !self.selection.takes_all_vhosts() {
@@ -528,7 +520,7 @@ impl PageWriter {
                 // It has its own metrics.
                 let is_delayed = queue.record.delayed_exchange().is_some();
                 if !is_delayed && self.selection.takes_queue(vhost, name) {
-                    write(queue, &mut self.text, &[("vhost", vhost), ("queue", name)]);
+                    write(queue, &mut self.out, &[("vhost", vhost), ("queue", name)]);
                     self.flush_if_full().await?;
                 }
             }
@@ -551,27 +543,20 @@ impl PageWriter {
         }
         let connections = self.handles.statistics.connections(|_| true).await;
         for family in connection_families {
-            self.text.family(&family.family);
+            self.out.family(&family.family);
             for connection in &connections {
                 let name = connection.facts.name();
-                self.text.sample(
-                    family.family.name,
-                    &[("connection", &name)],
-                    (family.of)(connection),
-                );
+                self.out
+                    .sample(&[("connection", &name)], (family.of)(connection));
                 self.flush_if_full().await?;
             }
         }
         let channels = self.handles.statistics.channels(&connections);
         for family in channel_families {
-            self.text.family(&family.family);
+            self.out.family(&family.family);
             for channel in &channels {
                 let name = format!("{} ({})", channel.connection.name(), channel.channel.number);
-                self.text.sample(
-                    family.family.name,
-                    &[("channel", &name)],
-                    (family.of)(channel),
-                );
+                self.out.sample(&[("channel", &name)], (family.of)(channel));
                 self.flush_if_full().await?;
             }
         }
@@ -582,15 +567,12 @@ impl PageWriter {
         if self.selection.asks_for(&["exchange_metrics"]) {
             let exchanges: BTreeMap<_, _> =
                 self.handles.statistics.exchanges().into_iter().collect();
-            self.text.family(&EXCHANGE_PUBLISHED);
+            self.out.family(&EXCHANGE_PUBLISHED);
             for ((vhost, exchange), report) in &exchanges {
                 if self.selection.takes_vhost(vhost) {
                     let labels = [("vhost", &**vhost), ("exchange", exchange)];
-                    self.text.sample(
-                        EXCHANGE_PUBLISHED.name,
-                        &labels,
-                        report.counters.published_in as f64,
-                    );
+                    self.out
+                        .sample(&labels, report.counters.published_in as f64);
                     self.flush_if_full().await?;
                 }
             }
@@ -599,14 +581,14 @@ impl PageWriter {
             return Ok(());
         }
         // These metrics have a different prefix, and are not on the page `/metrics/per-object`.
-        let mut text = TextWriter::new(CLUSTER_PREFIX);
+        self.out.replace_prefix(CLUSTER_PREFIX);
         if self.selection.asks_for(&["vhost_status"]) {
-            text.family(&VHOST_STATUS);
+            self.out.family(&VHOST_STATUS);
             for vhost in topology
                 .vhosts()
                 .filter(|vhost| self.selection.takes_vhost(vhost.name()))
             {
-                text.sample(VHOST_STATUS.name, &[("vhost", vhost.name())], 1.0);
+                self.out.sample(&[("vhost", vhost.name())], 1.0);
             }
         }
         for (selected_by, family) in [
@@ -614,12 +596,10 @@ impl PageWriter {
             ("exchange_bindings", EXCHANGE_BINDINGS),
         ] {
             if self.selection.asks_for(&[selected_by]) {
-                text.family(&family);
-                self.write_exchange_samples(topology, &family, &mut text)
-                    .await?;
+                self.out.family(&family);
+                self.write_exchange_samples(topology, &family).await?;
             }
         }
-        self.text.append(&text.take());
         Ok(())
     }
 
@@ -627,7 +607,6 @@ impl PageWriter {
         &mut self,
         topology: &Topology,
         family: &Family,
-        text: &mut TextWriter,
     ) -> Result<(), ReaderGone> {
         let vhosts: Vec<_> = topology
             .vhosts()
@@ -648,8 +627,7 @@ impl PageWriter {
                     ("type", exchange.type_name()),
                 ];
                 let count = bindings.get(&exchange.name).copied().unwrap_or_default();
-                text.sample(
-                    family.name,
+                self.out.sample(
                     &labels,
                     if family.name == EXCHANGE_NAME.name {
                         1.0
@@ -657,10 +635,7 @@ impl PageWriter {
                         count as f64
                     },
                 );
-                if text.len() >= SCRAPE_PIECE_BYTES {
-                    self.text.append(&text.take());
-                    self.flush_if_full().await?;
-                }
+                self.flush_if_full().await?;
             }
         }
         Ok(())
@@ -668,7 +643,7 @@ impl PageWriter {
 
     /// Sends the written text if it fills a chunk.
     async fn flush_if_full(&mut self) -> Result<(), ReaderGone> {
-        if self.text.len() < SCRAPE_PIECE_BYTES {
+        if self.out.samples() < SCRAPE_CHUNK_SAMPLES {
             Ok(())
         } else {
             self.flush().await
@@ -676,8 +651,9 @@ impl PageWriter {
     }
 
     async fn flush(&mut self) -> Result<(), ReaderGone> {
-        let piece = Bytes::from(self.text.take());
-        self.pieces.send(piece).await
+        // Ending the page early makes the scrape fail, and `/metrics` reports the same error.
+        let chunk = self.out.encode().map_err(|_| ReaderGone)?;
+        self.pieces.send(Bytes::from(chunk)).await
     }
 }
 

@@ -16,10 +16,10 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::http::StatusCode;
 use tokio::time::timeout;
+use warren_telemetry::problems::ProblemKind;
 
 use super::MonitoringHandles;
 use crate::limits::{HEARTBEAT_TIMEOUT, READY_TIMEOUT};
-use crate::observability::problems::ProblemKind;
 
 type Answer = (StatusCode, &'static str);
 

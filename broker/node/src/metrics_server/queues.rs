@@ -1,11 +1,11 @@
 //! Metrics of queues, for each queue and as totals.
 
-use warren_core::queue::{
+use warren_engine::statistics::QueueReport;
+use warren_queue::{
     KeyStatistics, QueueCounters, QueueKind, QueueSettings, QueueStatistics, ShardSummary,
 };
 
-use super::text::Family;
-use crate::statistics::QueueReport;
+use super::families::Family;
 
 /// A metric of queues.
 pub(super) struct QueueFamily {

@@ -1,6 +1,6 @@
 //! The selection of metrics in a request for `/metrics/detailed`.
 
-use warren_core::topology::{Pattern, PatternError};
+use warren_topology::{Pattern, PatternError};
 
 /// The selected metric families and objects.
 #[derive(Debug, Clone)]

@@ -1,12 +1,12 @@
 //! Metrics for virtual hosts that have limits or belong to tenants.
 
-use warren_core::topology::Vhost;
+use warren_engine::overload::dropped_messages::Drops;
+use warren_engine::overload::vhost_quotas::VhostQuota;
+use warren_topology::Vhost;
 
 use super::MonitoringHandles;
+use super::families::{Families, Family};
 use super::selection::Selection;
-use super::text::{Family, TextWriter};
-use crate::overload::dropped_messages::Drops;
-use crate::overload::vhost_quotas::VhostQuota;
 
 /// A metric of quotas. A quota without a value has no sample.
 type QuotaFamily = (Family, fn(&VhostQuota) -> Option<u64>);
@@ -178,39 +178,39 @@ fn exported(vhost: &Vhost, drops: Drops) -> Option<Drops> {
 }
 
 /// Writes the metrics of the selected virtual hosts in Prometheus' text format.
-pub(super) fn write(text: &mut TextWriter, handles: &MonitoringHandles, selection: &Selection) {
-    let mut own = TextWriter::new("warren_vhost_");
+pub(super) fn write(out: &mut Families, handles: &MonitoringHandles, selection: &Selection) {
+    let prefix = out.replace_prefix("warren_vhost_");
     let mut quotas = handles.quotas.all();
     quotas.retain(|vhost, _| selection.takes_vhost(vhost));
     if !quotas.is_empty() {
         for (family, of) in QUOTA_FAMILIES {
-            own.family(&family);
+            out.family(&family);
             for (vhost, quota) in &quotas {
                 if let Some(value) = of(quota) {
-                    own.sample(family.name, &[("vhost", vhost)], value as f64);
+                    out.sample(&[("vhost", vhost)], value as f64);
                 }
             }
         }
     }
     let topology = handles.topology.load();
     for (family, of) in VHOST_FAMILIES {
-        own.family(&family);
+        out.family(&family);
         for vhost in topology.vhosts() {
             if selection.takes_vhost(vhost.name())
                 && let Some(value) = of(vhost, handles)
             {
-                own.sample(family.name, &[("vhost", vhost.name())], value as f64);
+                out.sample(&[("vhost", vhost.name())], value as f64);
             }
         }
     }
-    own.family(&LAST_UNROUTABLE);
+    out.family(&LAST_UNROUTABLE);
     for vhost in topology.vhosts() {
         if selection.takes_vhost(vhost.name()) {
             for (exchange, at) in handles.quotas.dropped.of(vhost.name()).misrouted_at {
                 let labels = [("vhost", &**vhost.name()), ("exchange", &exchange)];
-                own.sample(LAST_UNROUTABLE.name, &labels, at as f64);
+                out.sample(&labels, at as f64);
             }
         }
     }
-    text.append(&own.take());
+    out.replace_prefix(prefix);
 }

@@ -33,10 +33,10 @@ use std::fmt::Display;
 use std::net::IpAddr;
 
 use tracing::{Level, Span, debug, enabled, info, warn};
-use warren_core::topology::{AdministrationChange, Change, Destination, Identity, Topology};
+use warren_topology::{AdministrationChange, Change, Destination, Identity, Topology};
 
 /// Logs a login attempt. `refused` is the reason if it failed.
-pub(crate) fn login(user: &str, mechanism: &str, refused: Option<&dyn Display>) {
+pub fn login(user: &str, mechanism: &str, refused: Option<&dyn Display>) {
     match refused {
         None => info!(target: "audit", user, mechanism, action = "login", outcome = "ok", "login"),
         Some(reason) => {
@@ -46,7 +46,7 @@ pub(crate) fn login(user: &str, mechanism: &str, refused: Option<&dyn Display>) 
 }
 
 /// Logs how many refused logins weren't logged individually.
-pub(crate) fn logins_refused(source: Option<IpAddr>, count: u64) {
+pub fn logins_refused(source: Option<IpAddr>, count: u64) {
     let source = source.map(tracing::field::display);
     warn!(target: "audit", source, count, action = "login", outcome = "refused", "logins refused");
 }
@@ -70,7 +70,7 @@ pub fn refused(user: &str, action: &str, object: Object<'_>, reason: &str) {
 }
 
 /// Logs how many refused HTTP requests weren't logged individually.
-pub(crate) fn denials(user: Option<&str>, count: u64) {
+pub fn denials(user: Option<&str>, count: u64) {
     warn!(target: "audit", user, count, outcome = "refused", "requests refused");
 }
 
@@ -81,7 +81,7 @@ pub fn closed(user: &str, connection: &str, reason: &str) {
 }
 
 /// Logs the purge of a queue.
-pub(crate) fn purged(user: &str, vhost: &str, queue: &str) {
+pub fn purged(user: &str, vhost: &str, queue: &str) {
     let action = "queue.purge";
     info!(target: "audit", user, action, vhost, object = queue, outcome = "ok", "purge");
 }
@@ -94,7 +94,7 @@ pub fn restored(user: &str, vhost: &str, queue: Option<&str>, time: &str) {
 
 /// A topology change to be logged once it is durable.
 #[derive(Debug)]
-pub(crate) struct PendingChange {
+pub struct PendingChange {
     /// The span of the request.
     span: Span,
     user: String,
@@ -107,7 +107,7 @@ pub(crate) struct PendingChange {
 impl PendingChange {
     /// Prepares the audit event, or returns `None` if it wouldn't be logged. `topology` is the
     /// state before the change, and `span` is the request's span.
-    pub(crate) fn new(
+    pub fn new(
         identity: &Identity,
         span: &Span,
         change: &Change,
@@ -135,7 +135,7 @@ impl PendingChange {
     }
 
     /// Logs the change after it has become durable.
-    pub(crate) fn log(self) {
+    pub fn log(self) {
         let Self {
             span,
             user,

@@ -117,7 +117,7 @@ impl ProblemKind {
 
     /// Issues that mean a follower isn't storing new messages. They are cleared when it becomes
     /// leader.
-    pub(crate) const OF_FOLLOWERS: [Self; 8] = [
+    pub const OF_FOLLOWERS: [Self; 8] = [
         Self::NodeStopped,
         Self::NoLeader,
         Self::QuorumLost,
@@ -129,10 +129,10 @@ impl ProblemKind {
     ];
 
     /// Issues that prevent a leader election until an administrator intervenes.
-    pub(crate) const WITHOUT_MAJORITY: [Self; 2] = [Self::QuorumLost, Self::NoCluster];
+    pub const WITHOUT_MAJORITY: [Self; 2] = [Self::QuorumLost, Self::NoCluster];
 
     /// Returns the name in metrics and in the management API.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::NoLeader => "no_leader",
             Self::QuorumLost => "quorum_lost",
@@ -179,7 +179,7 @@ impl Problems {
     ///
     /// # Errors
     /// Another metric has this name, which is a bug.
-    pub(crate) fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
+    pub fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
         let help = "1 while the node has a health issue that needs an administrator, by kind";
         let gauges = IntGaugeVec::new(Opts::new("warren_problem", help), &["kind"])?;
         registry.register(Box::new(gauges.clone()))?;
@@ -235,7 +235,7 @@ impl Problems {
     }
 
     /// Clears the follower-only issues when this node becomes leader.
-    pub(crate) fn clear_of_follower(&self) {
+    pub fn clear_of_follower(&self) {
         for kind in ProblemKind::OF_FOLLOWERS {
             self.clear(kind);
         }

@@ -1,7 +1,7 @@
 //! Sends spans of traced messages to an OpenTelemetry collector, as OTLP over HTTP with protobuf.
 //!
 //! A session selects the traced messages and reports their events
-//! (`warren_core::session::TraceEvent`). The [`Tracer`] of its connection adds the time and puts
+//! (`warren_session::TraceEvent`). The [`Tracer`] of its connection adds the time and puts
 //! finished spans into a bounded queue without waiting. One task sends them to the collector, up to
 //! [`SPANS_AT_ONCE`] in a request. Spans that do not fit or that the collector refuses are dropped
 //! and counted, because traces must not delay messages.
@@ -31,22 +31,22 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{error, info, warn};
 use warren_config::TracesConfig;
-use warren_core::queue::Settlement;
-use warren_core::session::{TraceEvent, TraceOutcome, TracedMessage};
-use warren_core::topology::Topology;
 use warren_platform::https_client::{HttpsClient, HttpsError};
 use warren_platform::random::random;
+use warren_queue::Settlement;
+use warren_session::{TraceEvent, TraceOutcome, TracedMessage};
+use warren_topology::Topology;
 
 use crate::limits::{SPANS_AT_ONCE, SPANS_DELAY, SPANS_WAITING, TRACES_SHUTDOWN_TIMEOUT};
-use crate::observability::metrics::TraceMetrics;
+use crate::metrics::TraceMetrics;
 
 /// The queue of spans. Clones share it.
 #[derive(Debug, Clone)]
-pub(crate) struct Traces {
+pub struct Traces {
     jobs: Sender<Job>,
     metrics: TraceMetrics,
     /// Sampling rate: one in this many traces is recorded.
-    pub(crate) one_in: NonZeroU32,
+    pub one_in: NonZeroU32,
 }
 
 #[derive(Debug)]
@@ -70,14 +70,14 @@ struct Span {
 
 /// The unfinished spans of one connection.
 #[derive(Debug)]
-pub(crate) struct Tracer {
+pub struct Tracer {
     traces: Traces,
     open: HashMap<u64, Box<Span>>,
 }
 
 impl Traces {
     /// Starts the task that sends spans.
-    pub(crate) fn start(config: TracesConfig, metrics: TraceMetrics) -> Self {
+    pub fn start(config: TracesConfig, metrics: TraceMetrics) -> Self {
         let (jobs, queue) = mpsc::channel(SPANS_WAITING);
         let one_in = config.one_in;
         match Exporter::new(config, metrics.clone()) {
@@ -95,7 +95,7 @@ impl Traces {
     }
 
     /// Waits until finished spans are sent, up to [`TRACES_SHUTDOWN_TIMEOUT`] and not beyond `end`.
-    pub(crate) async fn flush(&self, end: Instant) {
+    pub async fn flush(&self, end: Instant) {
         let (done, finished) = oneshot::channel();
         let flush = async {
             if self.jobs.send(Job::Flush(done)).await.is_ok() {
@@ -115,7 +115,7 @@ impl Traces {
 }
 
 impl Tracer {
-    pub(crate) fn new(traces: Traces) -> Self {
+    pub fn new(traces: Traces) -> Self {
         Self {
             traces,
             open: HashMap::new(),
@@ -123,7 +123,7 @@ impl Tracer {
     }
 
     /// Handles a session's trace events. Call this promptly, because it timestamps them.
-    pub(crate) fn take(&mut self, events: &mut Vec<TraceEvent>, topology: &Topology) {
+    pub fn take(&mut self, events: &mut Vec<TraceEvent>, topology: &Topology) {
         let now = SystemTime::now();
         for event in events.drain(..) {
             match event {
@@ -370,11 +370,11 @@ mod tests {
     use opentelemetry_proto::tonic::common::v1::any_value::Value;
     use opentelemetry_proto::tonic::trace::v1 as otlp;
     use prost::Message;
-    use warren_core::QueueId;
-    use warren_core::session::TraceContext;
+    use warren_model::QueueId;
+    use warren_session::TraceContext;
 
     use super::*;
-    use crate::observability::metrics::Metrics;
+    use crate::metrics::Metrics;
 
     fn metrics() -> TraceMetrics {
         Metrics::new().expect("metrics").traces

@@ -136,12 +136,12 @@ mod tests {
 
     #[test]
     fn directive_for_the_broker_applies_to_all_its_crates() {
-        let filter = filter("warn,warren=debug,warren_node::shard=error").expect("valid");
+        let filter = filter("warn,warren=debug,warren_engine::shard=error").expect("valid");
         tracing::subscriber::with_default(Registry::default().with(filter), || {
             assert!(enabled!(target: "warren::commands::serve", Level::DEBUG));
-            assert!(enabled!(target: "warren_node::cluster", Level::DEBUG));
+            assert!(enabled!(target: "warren_cluster", Level::DEBUG));
             assert!(enabled!(target: "warren_sidecar::relay", Level::DEBUG));
-            assert!(!enabled!(target: "warren_node::shard", Level::WARN));
+            assert!(!enabled!(target: "warren_engine::shard", Level::WARN));
             assert!(!enabled!(target: "hyper_util::client", Level::INFO));
         });
     }

@@ -15,8 +15,6 @@
 //!
 //! # Modules
 //!
-//! A module imports only from the rows below its own.
-//!
 //! | modules | contain |
 //! | --- | --- |
 //! | `connection` | the state machine: frame dispatch, handshakes, publishes, requests, deliveries, settlements and reconnects |

@@ -7,12 +7,12 @@ use anyhow::anyhow;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use warren_core::ConnectionId;
-use warren_core::topology::{Identity, Shovel, TokenIdentity};
-use warren_node::amqp_server::{AmqpServer, connect_inside};
-use warren_node::authentication::Authenticated;
-use warren_node::connections::{ConnectionCommand, Connections};
+use warren_auth::Authenticated;
+use warren_engine::connections::{ConnectionCommand, Connections};
+use warren_model::ConnectionId;
 use warren_platform::random::random;
+use warren_server::{AmqpServer, connect_inside};
+use warren_topology::{Identity, Shovel, TokenIdentity};
 
 use super::ShovelHandles;
 use super::uri::{BrokerUri, Server};

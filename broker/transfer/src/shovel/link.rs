@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use warren_amqp::Frame;
-use warren_node::limits::INPUT_MEMORY_PAUSE;
 use warren_platform::socket::SocketEvent;
 use warren_platform::socket::peer::Peer;
 use warren_platform::timer::Timer;
+use warren_server::limits::INPUT_MEMORY_PAUSE;
 
 use super::connect::{CloseGuard, Connected};
 use super::status::Blockage;

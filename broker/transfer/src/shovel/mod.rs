@@ -37,17 +37,17 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::info;
 use warren_backup::parameters::Parameters;
-use warren_core::ConnectionId;
-use warren_core::session::MetadataRequest;
-use warren_core::topology::{
+use warren_engine::connections::Connections;
+use warren_engine::mailbox::metadata::MetadataHandle;
+use warren_engine::mailbox::stopping::Stopping;
+use warren_model::ConnectionId;
+use warren_resources::alarms::Alarms;
+use warren_server::AmqpServer;
+use warren_session::MetadataRequest;
+use warren_telemetry::problems::{ProblemKind, Problems};
+use warren_topology::{
     Action, Administration, Identity, PermissionsRecord, Request, Shovel, Topology, Vhost,
 };
-use warren_node::alarms::Alarms;
-use warren_node::amqp_server::AmqpServer;
-use warren_node::connections::Connections;
-use warren_node::mailbox::metadata::MetadataHandle;
-use warren_node::mailbox::stopping::Stopping;
-use warren_node::observability::problems::{ProblemKind, Problems};
 
 use crate::limits::SHOVEL_FAILURE_TIME;
 use memory::ShovelCount;

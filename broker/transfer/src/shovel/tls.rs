@@ -12,7 +12,7 @@ use rustls::{ClientConfig, SupportedProtocolVersion};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use warren_node::network::tls::certified_key;
+use warren_net::tls::certified_key;
 use warren_platform::blocking;
 use warren_platform::https_client::{AUTHORITY_READS, Authorities, trusted_roots};
 

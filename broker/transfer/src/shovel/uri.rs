@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 use warren_amqp::limits::FRAME_MIN_SIZE;
-use warren_core::Secret;
-use warren_node::network::http::query_pairs;
+use warren_model::Secret;
+use warren_net::http::query_pairs;
 
 use super::tls::Tls;
 use crate::amqp_client::{FRAME_MAX, Mechanism};

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use warren_amqp::{Table, ToClient, ToServer, basic, queue};
-use warren_core::session::KEEP_ADDRESSES;
-use warren_core::topology::Shovel;
 use warren_node::cluster_name::cluster_name;
+use warren_session::KEEP_ADDRESSES;
+use warren_topology::Shovel;
 
 use super::connect::{Connected, connect};
 use super::definition::{AckMode, Definition, DeleteAfter, Place};

@@ -1,4 +1,4 @@
-//! Replaces the log of a node by a copy of the leader's. See `broker/node/src/cluster/copies.rs`.
+//! Replaces the log of a node by a copy of the leader's. See `broker/node/cluster/src/copies.rs`.
 
 use warren_replication::{
     LogTerms, Member, Membership, Node, OfferedLog, OldRecords, SharedMember,

@@ -1,4 +1,4 @@
-//! The tasks of a leader beside its shards. See `mod.rs`, `membership.rs` and `hand_over.rs` in `broker/node/src/cluster/`.
+//! The tasks of a leader beside its shards. See `mod.rs`, `membership.rs` and `hand_over.rs` in `broker/node/cluster/src/`.
 
 use std::time::Duration;
 

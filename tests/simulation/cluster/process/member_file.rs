@@ -1,4 +1,4 @@
-//! The member file of a node. See `broker/node/src/cluster/member_file.rs`.
+//! The member file of a node. See `broker/node/cluster/src/member_file.rs`.
 
 use std::io::IoSlice;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! The process of a node, which takes one step at a time. It performs the tasks of
-//! `broker/node/src/cluster/`.
+//! `broker/node/cluster/src/`.
 
 mod copies;
 mod leading;
@@ -349,7 +349,7 @@ impl Process {
         }
     }
 
-    /// See `broker/node/src/cluster/driver.rs`.
+    /// See `broker/node/cluster/src/driver.rs`.
     fn handle_outputs(&mut self, env: &mut Environment<'_>) {
         loop {
             self.report_events();
@@ -424,7 +424,7 @@ impl Process {
         assert!(is_equal, "{:?} has another log", self.node);
     }
 
-    /// Enters the next stage when the consensus permits it. See `broker/node/src/cluster/take_over.rs`.
+    /// Enters the next stage when the consensus permits it. See `broker/node/cluster/src/take_over.rs`.
     fn advance(&mut self) {
         let view = self.view();
         if view.leads

@@ -1,4 +1,4 @@
-//! The connections for messages to the other nodes. See `peers.rs` and `listener.rs` in `broker/node/src/cluster/`.
+//! The connections for messages to the other nodes. See `peers.rs` and `listener.rs` in `broker/node/cluster/src/`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Repairs the log of a node with the records and checkpoints of others. See `broker/node/src/cluster/other_logs.rs`.
+//! Repairs the log of a node with the records and checkpoints of others. See `broker/node/cluster/src/other_logs.rs`.
 
 use warren_replication::{
     DamagedLog, FoundRecords, NextStep, OfferedLog, OtherLogs, RecordId, Repaired, SharedMember,
@@ -69,7 +69,7 @@ impl Process {
     }
 
     /// Repairs the log before the node follows, or later the records that it has not read at its start. See also
-    /// `broker/node/src/node_log/log_check.rs`.
+    /// `broker/node/engine/src/node_log/log_check.rs`.
     pub(super) fn repair(&mut self, env: &mut Environment<'_>) {
         let others = ReachableLogs(self, env);
         let has_leader = self.view().leader.is_some();

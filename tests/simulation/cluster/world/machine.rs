@@ -1,4 +1,4 @@
-//! A machine with its volume and its clock. See `stored_member.rs` and `joining.rs` in `broker/node/src/cluster/`.
+//! A machine with its volume and its clock. See `stored_member.rs` and `joining.rs` in `broker/node/cluster/src/`.
 
 use std::mem;
 use std::num::NonZeroU64;

@@ -32,9 +32,9 @@ pub struct MovedMessage<'a> {
 }
 
 /// A decoded compaction record: each reference, in ascending order, with the payload range of its
-/// message. Decoded once and [applied](crate::queue::Shard::move_messages) by every shard.
+/// message. Decoded once and [applied](warren_queue::Shard::move_messages) by every shard.
 #[derive(Debug)]
-pub struct Moves(pub(crate) Vec<(Reference, Range<u32>)>);
+pub struct Moves(pub Vec<(Reference, Range<u32>)>);
 
 impl Moves {
     /// Decodes the payload of a compaction record.

@@ -11,7 +11,7 @@ use super::placement::PlacedParts;
 use super::{ENTRY_HEADER_LEN, EntryHeader, Publish, SharedMessage};
 use crate::location::Place;
 
-/// The commands of one entry, from [`Shard::take_entry`](crate::queue::Shard::take_entry).
+/// The commands of one entry, from [`Shard::take_entry`](warren_queue::Shard::take_entry).
 #[derive(Debug, Clone)]
 pub struct Entry {
     header: EntryHeader,
@@ -38,7 +38,7 @@ pub struct SealedEntry {
 
 impl Entry {
     /// Creates an entry without commands.
-    pub(crate) fn new(header: EntryHeader) -> Self {
+    pub fn new(header: EntryHeader) -> Self {
         Self {
             header: EntryHeader {
                 commands: 0,
@@ -50,7 +50,7 @@ impl Entry {
     }
 
     /// Appends `count` commands, and returns their offset in the entry.
-    pub(crate) fn push(&mut self, commands: Bytes, count: u32, linked: Vec<SharedMessage>) -> u32 {
+    pub fn push(&mut self, commands: Bytes, count: u32, linked: Vec<SharedMessage>) -> u32 {
         let offset = self.len as u32;
         self.len += commands.len();
         self.header.commands += count;
@@ -58,7 +58,7 @@ impl Entry {
         offset
     }
 
-    pub(crate) fn command_count(&self) -> u32 {
+    pub fn command_count(&self) -> u32 {
         self.header.commands
     }
 

@@ -41,7 +41,7 @@ pub struct Extensions<'a>(&'a [u8]);
 
 impl<'a> Extensions<'a> {
     /// The list with only [`Extension::REDELIVERED`].
-    pub(crate) const REDELIVERED: Self = Self(&[Extension::REDELIVERED as u8, 0]);
+    pub const REDELIVERED: Self = Self(&[Extension::REDELIVERED as u8, 0]);
 
     /// Creates the list from the output of [`Extension::encode`].
     pub fn new(encoded: &'a [u8]) -> Self {
@@ -65,12 +65,12 @@ impl<'a> Extensions<'a> {
 
     /// Returns whether the list has [`Extension::REDELIVERED`].
     #[inline]
-    pub(crate) fn is_redelivered(&self) -> bool {
+    pub fn is_redelivered(&self) -> bool {
         self.list().any(|it| it.tag == Extension::REDELIVERED)
     }
 
     /// Returns the encoded list, adding [`Extension::REDELIVERED`] if it is missing.
-    pub(crate) fn with_redelivered(&self) -> Vec<u8> {
+    pub fn with_redelivered(&self) -> Vec<u8> {
         if self.is_redelivered() {
             self.0.to_vec()
         } else {

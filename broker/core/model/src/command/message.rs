@@ -66,7 +66,7 @@ impl Message {
 
     /// Extracts the message from the publish at offset `from` in `commands`. The exchange name must
     /// already have been validated.
-    pub(crate) fn within(commands: &Bytes, from: usize, publish: &Publish<'_>) -> Self {
+    pub fn within(commands: &Bytes, from: usize, publish: &Publish<'_>) -> Self {
         let message = publish.message();
         Self {
             bytes: commands.slice(from + message.start..from + message.end),
@@ -93,7 +93,7 @@ impl Message {
 
     /// Returns this message backed by the copy at the front of `bytes`, and advances `bytes` past
     /// it.
-    pub(crate) fn moved_to(&self, bytes: &mut Bytes) -> Self {
+    pub fn moved_to(&self, bytes: &mut Bytes) -> Self {
         Self {
             bytes: bytes.split_to(self.bytes.len()),
             ..*self
@@ -186,7 +186,7 @@ impl Message {
     }
 
     /// Base-2 logarithm of the number of copies that dead-lettering has made of the message.
-    pub(crate) fn doublings(&self) -> u8 {
+    pub fn doublings(&self) -> u8 {
         self.marks & DOUBLINGS
     }
 
@@ -212,7 +212,7 @@ impl Message {
 
 /// See [`Message::short_routing_key`].
 #[inline]
-pub(crate) fn short_key(key: &[u8]) -> &[u8] {
+pub fn short_key(key: &[u8]) -> &[u8] {
     let max = usize::from(u8::MAX);
     if key.len() <= max {
         return key;
@@ -227,7 +227,7 @@ pub(crate) fn short_key(key: &[u8]) -> &[u8] {
 /// Each invalid UTF-8 byte maps to a distinct private-use character (U+100080 to U+1000FF), so
 /// different binary keys still hash differently.
 #[inline]
-pub(crate) fn routing_text(key: &[u8]) -> Cow<'_, str> {
+pub fn routing_text(key: &[u8]) -> Cow<'_, str> {
     core::str::from_utf8(key).map_or_else(|_| Cow::Owned(escape_invalid(key)), Cow::Borrowed)
 }
 

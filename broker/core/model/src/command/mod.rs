@@ -58,7 +58,7 @@
 //! A logged message lives only in the message log, and queues just hold its location. A publish
 //! with no queues and no number stores a message without enqueuing it. A link then adds that
 //! message to queues in any shard. [Messages routed to several queues](SharedMessage) are stored
-//! this way unless they are [short](crate::limits::COPIED_MESSAGE_BYTES).
+//! this way unless they are [short](warren_session::limits::COPIED_MESSAGE_BYTES).
 //!
 //! # Checksums
 //!
@@ -111,7 +111,7 @@ pub use compaction::{
 pub use entry::{Entry, SealedEntry};
 pub use extensions::{Extension, Extensions};
 pub use message::Message;
-pub(crate) use message::{routing_text, short_key};
+pub use message::{routing_text, short_key};
 pub use placement::place_compaction;
 pub use publish::{Attributes, Link, Publish, PublishHead, PublishNumber, add_checksum};
 pub use shared::{PendingLinks, SharedMessage};
@@ -120,7 +120,7 @@ pub use shared::{PendingLinks, SharedMessage};
 pub const MACHINE_VERSION: u16 = 10;
 
 /// Size of the entry header in bytes.
-pub(crate) const ENTRY_HEADER_LEN: usize = 24;
+pub const ENTRY_HEADER_LEN: usize = 24;
 const FLAG_EPOCH_START: u16 = 1;
 const PUBLISH: u8 = 1;
 const SETTLE: u8 = 2;
@@ -140,7 +140,7 @@ const POSTPONE_EXPIRY: u8 = 15;
 
 /// Describes, for error messages, which binary can read version `written`, given that this one
 /// reads version `read`.
-pub(crate) fn binary_for_version<V: Ord>(written: V, read: V) -> &'static str {
+pub fn binary_for_version<V: Ord>(written: V, read: V) -> &'static str {
     if written > read {
         "a newer warren"
     } else {

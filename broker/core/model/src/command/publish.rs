@@ -38,7 +38,7 @@ impl PublishNumber {
 
     /// Returns the id of a publisher. The upper half is a hash of its virtual host, and the lower half
     /// comes from the random id that the client has chosen.
-    pub(crate) fn publisher(vhost: &str, chosen: u128) -> u128 {
+    pub fn publisher(vhost: &str, chosen: u128) -> u128 {
         // 64-bit FNV-1a. These ids are persisted in the log, so the hash must never change.
         let vhost = vhost.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
@@ -48,7 +48,7 @@ impl PublishNumber {
 
     /// Returns a command that makes a shard forget every publisher in `publisher`'s virtual host.
     /// It is encoded as a publish with number 0 and no queues.
-    pub(crate) fn forget_vhost(publisher: u128) -> Bytes {
+    pub fn forget_vhost(publisher: u128) -> Bytes {
         let number = Self {
             publisher,
             number: 0,
@@ -342,7 +342,7 @@ pub struct Publish<'a> {
     pub(crate) routing_key_len: u16,
     pub(crate) header_len: u32,
     /// Length of the body in bytes. For a link, this is the stored message's body.
-    pub(crate) body_len: u32,
+    pub body_len: u32,
 }
 
 impl<'a> Publish<'a> {
@@ -398,7 +398,7 @@ impl<'a> Publish<'a> {
 
     /// Extracts the content header payload from a prefix of a publish command, without verifying
     /// the checksum. Returns `None` if the prefix doesn't contain the whole header.
-    pub(crate) fn header_in(start: &'a [u8]) -> Option<&'a [u8]> {
+    pub fn header_in(start: &'a [u8]) -> Option<&'a [u8]> {
         let mut rest = start;
         let [kind, flags, attributes, exchange_len] = take(&mut rest).ok()?;
         if kind != PUBLISH {
@@ -436,12 +436,12 @@ impl<'a> Publish<'a> {
     }
 
     /// Returns true if the message has no attributes that a queue evaluates.
-    pub(crate) fn is_plain(&self) -> bool {
+    pub fn is_plain(&self) -> bool {
         self.bytes[ATTRIBUTES_AT] & !HAS_NUMBER == 0
     }
 
     /// Returns true if [`Self::number`] returns a number.
-    pub(crate) fn is_numbered(&self) -> bool {
+    pub fn is_numbered(&self) -> bool {
         self.bytes[ATTRIBUTES_AT] & HAS_NUMBER != 0
     }
 
@@ -533,7 +533,7 @@ impl<'a> Publish<'a> {
     }
 
     /// Returns the target queue if there is exactly one.
-    pub(crate) fn only_queue(&self) -> Option<QueueId> {
+    pub fn only_queue(&self) -> Option<QueueId> {
         let mut queues = self.queues();
         let first = queues.next()?;
         if queues.len() > 0 {
@@ -575,7 +575,7 @@ impl<'a> Publish<'a> {
 
     /// Checks that the exchange name is UTF-8. Not needed for publishes that come straight from a
     /// session, which has already checked.
-    pub(crate) fn check_exchange(&self) -> Result<(), EntryError> {
+    pub fn check_exchange(&self) -> Result<(), EntryError> {
         let mut message = &self.bytes[self.message()];
         if self.has_extensions() {
             Extensions::decode(&mut message);

@@ -70,7 +70,7 @@ impl SharedMessage {
     }
 
     /// Appends a link that adds the message to `queues`. The caller must also add a clone of this
-    /// handle to the batch's [`linked`](crate::queue::PublishBatch::linked).
+    /// handle to the batch's [`linked`](warren_queue::PublishBatch::linked).
     pub fn encode_link(
         &self,
         attributes: Attributes<'_>,
@@ -95,16 +95,16 @@ impl SharedMessage {
         self.0.command.len()
     }
 
-    pub(crate) fn command(&self) -> &Bytes {
+    pub fn command(&self) -> &Bytes {
         &self.0.command
     }
 
-    pub(crate) fn message(&self) -> &Message {
+    pub fn message(&self) -> &Message {
         &self.0.message
     }
 
     /// Returns the message's location in the log, or `None` if it hasn't been written yet.
-    pub(crate) fn location(&self) -> Option<Location> {
+    pub fn location(&self) -> Option<Location> {
         self.0.location()
     }
 

@@ -2,14 +2,15 @@
 
 use alloc::vec::Vec;
 
+use warren_model::command::{self, ClaimantChange};
+use warren_model::{ClaimToken, QueueId};
+
 use super::{Shard, ShardContext};
-use crate::command::{self, ClaimantChange};
-use crate::identity::{ClaimToken, QueueId};
-use crate::queue::claims::NewHolder;
-use crate::queue::dispatch::QueueContext;
-use crate::queue::event::{ClaimAnswer, Event};
-use crate::queue::input::{Claim, ClaimantAction, ClaimantRequest, ShardInput};
-use crate::queue::{Queue, Subscription};
+use crate::claims::NewHolder;
+use crate::dispatch::QueueContext;
+use crate::event::{ClaimAnswer, Event};
+use crate::input::{Claim, ClaimantAction, ClaimantRequest, ShardInput};
+use crate::{Queue, Subscription};
 
 impl Shard {
     /// Logs the request's claimant if it is new, and returns whether it did. The request must then wait for the commit,

@@ -4,13 +4,14 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt::Debug;
 
+use warren_model::{ConnectionId, ConsumerKey, QueueId};
+
 use super::{Shard, ShardContext, WaitingGet};
 use crate::body_reader::BodyReader;
-use crate::identity::{ConnectionId, ConsumerKey, QueueId};
+use crate::dispatch::QueueContext;
+use crate::event::{Event, GotMessage, ShardOutput, SubscribeError};
 use crate::limits::{DELIVERY_RETRY_MILLIS, DISCONNECTED_CLAIMANTS};
-use crate::queue::dispatch::QueueContext;
-use crate::queue::event::{Event, GotMessage, ShardOutput, SubscribeError};
-use crate::queue::{Queue, Settlement, Subscription};
+use crate::{Queue, Settlement, Subscription};
 
 /// Selects the queues that a drain applies to. Shards don't know queue names, so they ask about each queue that a
 /// drained connection uses.

@@ -2,11 +2,12 @@
 
 use alloc::vec::Vec;
 
+use warren_model::QueueId;
+
 use super::{Shard, ShardContext};
 use crate::body_reader::BodyReader;
-use crate::identity::QueueId;
+use crate::event::ShardOutput;
 use crate::limits::CLOCK_JUMP_MILLIS;
-use crate::queue::event::ShardOutput;
 
 impl Shard {
     /// Sets the clock and runs all deadlines that have passed.
@@ -57,7 +58,7 @@ impl Shard {
         for queue in self.queues.values_mut() {
             queue.consumers.postpone_timeouts(millis);
             if let Some(features) = &mut queue.features {
-                features.postpone_expiry(millis);
+                features.idle.postpone(millis);
             }
             if let Some(claimants) = &mut queue.claimants {
                 claimants.postpone_timeouts(millis);

@@ -2,15 +2,15 @@
 
 use alloc::vec::Vec;
 
+use warren_model::command::{self, Entry, EntryHeader};
+use warren_model::{Location, QueueId};
+
 use super::{Shard, ShardContext};
+use crate::BatchKind;
 use crate::body_reader::BodyReader;
-use crate::command::{self, Entry, EntryHeader};
-use crate::identity::QueueId;
-use crate::location::Location;
-use crate::queue::BatchKind;
-use crate::queue::event::ShardOutput;
-use crate::queue::input::PublishBatch;
-use crate::queue::outbox::CommittedStep;
+use crate::event::ShardOutput;
+use crate::input::PublishBatch;
+use crate::outbox::CommittedStep;
 
 impl Shard {
     /// Returns true if a client is waiting on a command that is not in an entry yet. Settlements alone are not urgent.

@@ -1,13 +1,14 @@
 //! Applies inputs to a shard, deferring those that must wait for a commit.
 
+use warren_model::QueueId;
+use warren_model::command;
+
 use super::clients::ConnectionEnd;
 use super::{Shard, ShardContext};
 use crate::body_reader::BodyReader;
-use crate::command::{self};
-use crate::identity::QueueId;
-use crate::queue::event::{Event, ShardOutput};
-use crate::queue::input::ShardInput;
-use crate::queue::{Queue, QueueSettings};
+use crate::event::{Event, ShardOutput};
+use crate::input::ShardInput;
+use crate::{Queue, QueueSettings};
 
 impl Shard {
     /// Applies an input, or queues it behind earlier ones. `bodies` reads the bodies of delivered

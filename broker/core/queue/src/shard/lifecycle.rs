@@ -2,15 +2,16 @@
 
 use alloc::boxed::Box;
 
+use warren_model::QueueId;
+use warren_model::command;
+
 use super::{Shard, ShardContext};
-use crate::command::{self};
-use crate::identity::QueueId;
+use crate::event::{DeleteError, Event, Flushed, ShardOutput};
+use crate::input::DeleteConditions;
 use crate::limits::REMEMBERED_DELETIONS;
-use crate::queue::event::{DeleteError, Event, Flushed, ShardOutput};
-use crate::queue::input::DeleteConditions;
-use crate::queue::memory_use::MemoryUse;
-use crate::queue::message_cache::MessageCache;
-use crate::queue::{DeadLettering, Queue, QueueKind, QueueSettings};
+use crate::memory_use::MemoryUse;
+use crate::message_cache::MessageCache;
+use crate::{DeadLettering, Queue, QueueKind, QueueSettings};
 
 impl Shard {
     pub(super) fn create(
@@ -118,11 +119,12 @@ impl Shard {
         self.deleted_counters[queue.settings.kind as usize].add(&queue.activity.counters());
         self.sending.remove(&id);
         if let Some(features) = &queue.features {
-            self.dead_letter_credit.release(features.dead.credit_used());
+            self.dead_letter_credit
+                .release(features.dead_letters.credit_used());
             for request in features.flushes.requests() {
                 out.flushed.push((request, Flushed::Completely));
             }
-            let dead_letters = features.dead.count();
+            let dead_letters = features.dead_letters.count();
             if dead_letters > 0 && queue.settings.dead_lettering == DeadLettering::AtMostOnce {
                 out.removed_dead_letters.push((id, dead_letters));
             }

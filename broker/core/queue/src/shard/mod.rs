@@ -26,6 +26,8 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use warren_model::{ConnectionId, ConsumerKey, Location, QueueId};
+
 use super::activity::{ActivityBaseline, DeadLetterCounts, QueueCounters};
 use super::consumer::DeliveryRoom;
 use super::dead_letter_credit::DeadLetterCredit;
@@ -40,11 +42,9 @@ use super::replayed_duplicates::ReplayedDuplicates;
 use super::settlement_log::SettlementLog;
 use super::snapshot::LiveRecord;
 use super::{Queue, QueueKind};
+use crate::BatchKind;
 use crate::body_reader::BodyReader;
-use crate::identity::{ConnectionId, ConsumerKey, QueueId};
 use crate::limits::{DELIVERY_RETRY_MILLIS, KEY_MEMORY_SHARE_DURING_ALARM};
-use crate::location::Location;
-use crate::queue::BatchKind;
 pub use clients::DrainScope;
 pub use restore::StoredMessage;
 

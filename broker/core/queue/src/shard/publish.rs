@@ -1,22 +1,21 @@
 //! Applies publish batches and reports their outcome.
 
+use alloc::vec::Vec;
 use core::ops::Range;
 
-use alloc::vec::Vec;
-
 use bytes::Bytes;
+use warren_model::Location;
+use warren_model::command::{Message, Publish, PublishNumber, SharedMessage};
 
 use super::{Shard, ShardContext};
-use crate::command::{Message, Publish, PublishNumber, SharedMessage};
-use crate::location::Location;
-use crate::queue::admission::Arrival;
-use crate::queue::dispatch::{MessageSource, QueueContext};
-use crate::queue::event::{Event, ShardOutput};
-use crate::queue::input::{PublishBatch, Receipt};
-use crate::queue::outbox::PublishOutcome;
-use crate::queue::publish_once::PublishState;
-use crate::queue::store::Body;
-use crate::queue::{BatchKind, Queue};
+use crate::admission::Arrival;
+use crate::dispatch::{MessageSource, QueueContext};
+use crate::event::{Event, ShardOutput};
+use crate::input::{PublishBatch, Receipt};
+use crate::outbox::PublishOutcome;
+use crate::publish_once::PublishState;
+use crate::store::Body;
+use crate::{BatchKind, Queue};
 
 impl Shard {
     /// Enqueues and delivers a batch, then notifies its publishers.
@@ -216,11 +215,7 @@ impl Shard {
 
 /// Sends confirms and rejections for the publishes of a receipt. `refused` holds the indexes of
 /// rejected publishes in the batch, ascending.
-pub(in crate::queue) fn notify_publisher(
-    receipt: &Receipt,
-    refused: &[u32],
-    out: &mut ShardOutput,
-) {
+pub(crate) fn notify_publisher(receipt: &Receipt, refused: &[u32], out: &mut ShardOutput) {
     let mut next = u64::from(receipt.index);
     let end = next + receipt.len;
     let begin = refused.partition_point(|index| *index < receipt.index);

@@ -2,12 +2,11 @@
 
 use alloc::vec::Vec;
 
+use warren_model::{Location, QueueId, command};
+
 use super::Shard;
-use crate::command;
-use crate::identity::QueueId;
-use crate::location::Location;
-use crate::queue::store::Body;
-use crate::queue::{Queue, QueueKind};
+use crate::store::Body;
+use crate::{Queue, QueueKind};
 
 /// A message in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,7 +65,7 @@ impl Shard {
 
 impl Queue {
     /// See [`Shard::postpone_expiry`]. Returns whether any message may have changed.
-    pub(in crate::queue) fn postpone_expiry(&mut self, millis: u64) -> bool {
+    pub(crate) fn postpone_expiry(&mut self, millis: u64) -> bool {
         if let Some(stream) = &mut self.stream
             && self.settings.max_age.is_some()
         {

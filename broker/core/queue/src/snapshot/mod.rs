@@ -57,6 +57,12 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use warren_model::command::{Predecessor, Reference, binary_for_version};
+use warren_model::encoding::{
+    bit_if, put_marked, put_signed, put_varint, take_marked, take_signed, take_varint,
+};
+use warren_model::{ClaimToken, Location, QueueId};
+
 use super::claimants::{LoggedClaimant, LoggedClaimants};
 use super::compaction::count_live;
 use super::publish_once::Publishers;
@@ -64,12 +70,6 @@ use super::retry_delays::LoggedDelays;
 use super::store::{Extra, LoggedMessage, SharedStore};
 use super::stream::{Messages, SharedStream};
 use super::{QueueKind, QueueSettings};
-use crate::command::{Predecessor, Reference, binary_for_version};
-use crate::encoding::{
-    bit_if, put_marked, put_signed, put_varint, take_marked, take_signed, take_varint,
-};
-use crate::identity::{ClaimToken, QueueId};
-use crate::location::Location;
 
 const VERSION: u8 = 5;
 const ATTACHED: u8 = 1;

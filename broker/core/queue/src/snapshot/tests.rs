@@ -2,11 +2,12 @@
 
 use alloc::vec;
 
+use warren_model::command::PublishNumber;
+
 use super::super::priority_store::PriorityStore;
 use super::super::store::Body;
 use super::*;
-use crate::command::PublishNumber;
-use crate::queue::Shard;
+use crate::Shard;
 
 fn location(segment: u32, offset: u32, len: u32) -> Location {
     Location {

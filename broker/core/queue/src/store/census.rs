@@ -1,22 +1,22 @@
-//! Counts the slots of a store one by one, for the queue's [invariants](crate::queue::invariants).
+//! Counts the slots of a store one by one, for the queue's [invariants](crate::invariants).
 
 use alloc::collections::BTreeMap;
 
 use super::chunk::{Chunk, LOGGED, PAGED};
 use super::{Amount, State, Store};
-use crate::queue::dead_letters::HELD_BY_ROUTER;
+use crate::dead_letters::HELD_BY_ROUTER;
 
 /// The messages of a queue that are not simply ready, by state.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(in crate::queue) struct Census {
-    pub(in crate::queue) behind_key: u64,
-    pub(in crate::queue) assigned: u64,
+pub(crate) struct Census {
+    pub(crate) behind_key: u64,
+    pub(crate) assigned: u64,
     /// Number of unacknowledged messages by holder token.
-    pub(in crate::queue) held_by_clients: BTreeMap<u32, u32>,
-    pub(in crate::queue) retry_delay: Amount,
+    pub(crate) held_by_clients: BTreeMap<u32, u32>,
+    pub(crate) retry_delay: Amount,
     /// Dead letters, whether they are waiting or with the router.
-    pub(in crate::queue) dead_letters: Amount,
-    pub(in crate::queue) refused: Amount,
+    pub(crate) dead_letters: Amount,
+    pub(crate) refused: Amount,
 }
 
 impl Store {
@@ -24,7 +24,7 @@ impl Store {
     ///
     /// # Panics
     /// A total of the store or of a chunk is wrong, or the cursor has skipped a ready message.
-    pub(in crate::queue) fn count(&self, census: &mut Census) {
+    pub(crate) fn count(&self, census: &mut Census) {
         let mut end = self.range().first;
         for (index, chunk) in self.chunks.iter().enumerate() {
             assert!(chunk.position >= end, "chunks ascend and don't overlap");

@@ -4,13 +4,14 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Range;
 
+use warren_model::Location;
+use warren_model::command::Message;
+
 use super::slots::Slots;
 use super::transient::TransientMessages;
 use super::{AckMode, Body, Extra, FoundMessage, Held, Recipient, StopReason, Transition};
-use crate::command::Message;
-use crate::location::Location;
-use crate::queue::paging::Pager;
-use crate::queue::settlement_log::SettlementLog;
+use crate::paging::Pager;
+use crate::settlement_log::SettlementLog;
 
 /// Slots per chunk, which use 4 to 12 KiB.
 pub(super) const CHUNK_SLOTS: usize = 512;
@@ -20,12 +21,12 @@ const COPIED_SLOTS: usize = 16;
 
 /// State of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::queue) enum State {
+pub(crate) enum State {
     /// Ready for delivery.
     Ready,
     /// Counts as ready, but is managed by the ordering key: either parked behind an earlier message, or due.
     BehindKey,
-    /// [Assigned](crate::queue::assignment) to a consumer, and not sent yet.
+    /// [Assigned](crate::assignment) to a consumer, and not sent yet.
     Assigned,
     /// Held by a client or by the dead-letter router.
     Held,
@@ -118,19 +119,19 @@ pub struct Amount {
 }
 
 impl Amount {
-    pub(in crate::queue) fn and(self, other: Self) -> Self {
+    pub(crate) fn and(self, other: Self) -> Self {
         Self {
             messages: self.messages + other.messages,
             bytes: self.bytes + other.bytes,
         }
     }
 
-    pub(in crate::queue) fn add(&mut self, bytes: u32) {
+    pub(crate) fn add(&mut self, bytes: u32) {
         self.messages += 1;
         self.bytes += u64::from(bytes);
     }
 
-    pub(in crate::queue) fn subtract(&mut self, bytes: u32) {
+    pub(crate) fn subtract(&mut self, bytes: u32) {
         self.messages -= 1;
         self.bytes -= u64::from(bytes);
     }

@@ -23,13 +23,13 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use warren_model::Location;
+use warren_model::command::{Message, Publish, SequenceRange};
 
 use super::PositionRange;
 use super::paging::{PagedMessage, Pager};
 use super::settlement_log::SettlementLog;
-use crate::command::{Message, Publish, SequenceRange};
 use crate::limits::{EXPIRY_SCAN, READ_AHEAD_SCAN};
-use crate::location::Location;
 use arrivals::Arrivals;
 pub(super) use census::Census;
 pub use chunk::Amount;

@@ -1,7 +1,7 @@
 //! A copy-on-write view of a store's messages, for snapshots.
 //!
 //! A snapshot shares most chunks, and the store copies a shared chunk before changing it. A message's [memory
-//! reserve](crate::queue::memory_use) covers either that copy or its growth on delivery, but not both, so one
+//! reserve](crate::memory_use) covers either that copy or its growth on delivery, but not both, so one
 //! `basic.nack` could double the memory of a delivered backlog. Chunks with delivered messages are therefore encoded
 //! immediately instead of shared, which blocks the shard meanwhile.
 
@@ -12,11 +12,11 @@ use alloc::vec::Vec;
 use super::chunk::{Chunk, LOGGED, SHARED, State};
 use super::slots::Slots;
 use super::{Extra, LoggedMessage};
-use crate::queue::snapshot::DeltaBase;
+use crate::snapshot::DeltaBase;
 
 /// Chunks of a store at the time of a snapshot.
 #[derive(Debug, Clone)]
-pub(in crate::queue) struct SharedStore(Vec<SnapshotChunk>);
+pub(crate) struct SharedStore(Vec<SnapshotChunk>);
 
 #[derive(Debug, Clone)]
 enum SnapshotChunk {
@@ -38,7 +38,7 @@ impl SharedStore {
     }
 
     /// Logged messages, ascending by sequence number.
-    pub(in crate::queue) fn logged(&self) -> impl Iterator<Item = LoggedMessage> {
+    pub(crate) fn logged(&self) -> impl Iterator<Item = LoggedMessage> {
         self.0.iter().flat_map(SnapshotChunk::logged)
     }
 }

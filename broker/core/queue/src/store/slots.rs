@@ -4,8 +4,9 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use warren_model::Location;
+
 use super::chunk::{Slot, State};
-use crate::location::Location;
 
 /// Slots in the order of their positions. Clones share their memory until one of them changes.
 #[derive(Debug, Clone, Default)]

@@ -2,11 +2,12 @@
 
 use alloc::vec;
 
+use warren_model::QueueId;
+use warren_model::command::{Attributes, PublishHead};
+
 use super::*;
-use crate::command::{Attributes, PublishHead};
-use crate::identity::QueueId;
-use crate::queue::Settlement;
-use crate::queue::priority_store::PriorityStore;
+use crate::Settlement;
+use crate::priority_store::PriorityStore;
 
 fn location_of(number: u64) -> Location {
     Location {

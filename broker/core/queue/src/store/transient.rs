@@ -1,13 +1,14 @@
-//! The transient messages of a chunk, in memory or in [pages](crate::queue::paging).
+//! The transient messages of a chunk, in memory or in [pages](crate::paging).
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use warren_model::Location;
+use warren_model::command::Message;
+
 use super::Body;
 use super::chunk::{Amount, PAGED, Slot};
-use crate::command::Message;
-use crate::location::Location;
-use crate::queue::paging::{Page, PagedMessage};
+use crate::paging::{Page, PagedMessage};
 
 /// Memory of a transient message besides its bytes.
 const MESSAGE_OVERHEAD: u64 = size_of::<Option<Message>>() as u64;

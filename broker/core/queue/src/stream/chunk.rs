@@ -3,9 +3,10 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use warren_model::Location;
+
 use super::filter::Filter;
 use super::record::{DeltaBase, Record};
-use crate::location::Location;
 
 /// Maximum number of messages in a chunk.
 pub(super) const CHUNK_MESSAGES: u32 = 256;

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::record::fingerprint;
-use crate::queue::StreamSubscription;
+use crate::StreamSubscription;
 
 /// Filter of a consumer (argument `x-stream-filter`).
 #[derive(Debug)]

@@ -2,29 +2,30 @@
 
 use alloc::collections::VecDeque;
 
+use warren_model::Location;
+use warren_model::command::SequenceRange;
+
 use super::chunk::{CHUNK_MESSAGES, Chunk, RecordCursor};
 use super::record::{DeltaBase, Record};
 use super::snapshot::SharedStream;
-use crate::command::SequenceRange;
-use crate::location::Location;
-use crate::queue::StreamOffset;
-use crate::queue::settlement_log::SettlementLog;
+use crate::StreamOffset;
+use crate::settlement_log::SettlementLog;
 
 /// How long an idle stream may keep a message past its maximum age, in milliseconds.
 const EXPIRY_INTERVAL_MILLIS: u64 = 1_000;
 
 /// Retention limits of a stream.
 #[derive(Debug, Clone, Copy, Default)]
-pub(in crate::queue) struct Retention {
+pub(crate) struct Retention {
     /// Maximum size in the log in bytes. The newest message stays even if it exceeds the limit.
-    pub(in crate::queue) max_bytes: Option<u64>,
+    pub(crate) max_bytes: Option<u64>,
     /// Maximum age of messages in milliseconds.
-    pub(in crate::queue) max_age: Option<u64>,
+    pub(crate) max_age: Option<u64>,
 }
 
 /// The messages of a stream.
 #[derive(Debug, Default)]
-pub(in crate::queue) struct Messages {
+pub(crate) struct Messages {
     /// Chunks without gaps, ascending by offset.
     chunks: VecDeque<Chunk>,
     /// Number of dropped chunks. The number of a chunk is this value plus its index in `chunks`.
@@ -47,7 +48,7 @@ pub(in crate::queue) struct Messages {
 impl Messages {
     /// Creates a stream without chunks. Its first message will have this `offset`. The caller adds
     /// the chunks with [`Self::restore`].
-    pub(in crate::queue) fn restored(offset: u64) -> Self {
+    pub(crate) fn restored(offset: u64) -> Self {
         Self {
             first_offset: offset,
             next_offset: offset,
@@ -56,7 +57,7 @@ impl Messages {
     }
 
     /// Adds a chunk of `count` messages from a snapshot. Returns false if the chunk is invalid.
-    pub(in crate::queue) fn restore(&mut self, count: u32, records: &[u8]) -> bool {
+    pub(crate) fn restore(&mut self, count: u32, records: &[u8]) -> bool {
         let Some((chunk, end)) = Chunk::decode(self.next_offset, count, records) else {
             return false;
         };
@@ -91,32 +92,32 @@ impl Messages {
     }
 
     /// Number of messages.
-    pub(in crate::queue) fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.next_offset - self.first_offset
     }
 
     /// Size of all messages in the log, in bytes.
-    pub(in crate::queue) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// Size of all chunks in memory, in bytes.
-    pub(in crate::queue) fn index_bytes(&self) -> u64 {
+    pub(crate) fn index_bytes(&self) -> u64 {
         self.index_bytes
     }
 
     /// Offset of the oldest message, or of the next one if the stream is empty.
-    pub(in crate::queue) fn first_offset(&self) -> u64 {
+    pub(crate) fn first_offset(&self) -> u64 {
         self.first_offset
     }
 
     /// Offset of the next message.
-    pub(in crate::queue) fn next_offset(&self) -> u64 {
+    pub(crate) fn next_offset(&self) -> u64 {
         self.next_offset
     }
 
     /// Messages with their offsets, from `offset` on.
-    pub(in crate::queue) fn starting_at(&self, offset: u64) -> impl Iterator<Item = (u64, Record)> {
+    pub(crate) fn starting_at(&self, offset: u64) -> impl Iterator<Item = (u64, Record)> {
         let index = self.chunks.partition_point(|chunk| chunk.end() <= offset);
         self.chunks
             .range(index..)
@@ -125,7 +126,7 @@ impl Messages {
     }
 
     /// Shares the messages with a snapshot.
-    pub(in crate::queue) fn share(&self) -> SharedStream {
+    pub(crate) fn share(&self) -> SharedStream {
         SharedStream {
             first_offset: self.first_offset,
             chunks: self.chunks.iter().cloned().collect(),
@@ -134,7 +135,7 @@ impl Messages {
 
     /// Appends a message. If the clock has gone back, the message gets the time of the previous
     /// one.
-    pub(in crate::queue) fn push(&mut self, record: Record) {
+    pub(crate) fn push(&mut self, record: Record) {
         let newest = self.chunks.back().map_or(0, |last| last.newest_ms);
         let record = Record {
             time_ms: record.time_ms.max(newest),
@@ -161,7 +162,7 @@ impl Messages {
     }
 
     /// Drops the messages beyond the retention limits and adds them to `settlements`.
-    pub(in crate::queue) fn retain(
+    pub(crate) fn retain(
         &mut self,
         now_ms: u64,
         retention: Retention,
@@ -206,7 +207,7 @@ impl Messages {
     }
 
     /// Drops all messages, adds them to `settlements` and returns how many there were. Offsets are not reset.
-    pub(in crate::queue) fn purge(&mut self, settlements: &mut SettlementLog) -> u64 {
+    pub(crate) fn purge(&mut self, settlements: &mut SettlementLog) -> u64 {
         let range = SequenceRange {
             first: self.first_offset,
             len: self.len(),
@@ -219,7 +220,7 @@ impl Messages {
     }
 
     /// Returns the time at which an idle stream drops its oldest message.
-    pub(in crate::queue) fn expires(&self, retention: Retention) -> Option<u64> {
+    pub(crate) fn expires(&self, retention: Retention) -> Option<u64> {
         let max_age = retention.max_age?;
         let exact = self.oldest()?.time_ms.saturating_add(max_age);
         // Round up, or a stream that was once busy would log a settlement every millisecond.
@@ -228,7 +229,7 @@ impl Messages {
     }
 
     /// Drops all messages before the end of `range`.
-    pub(in crate::queue) fn forget(&mut self, range: SequenceRange) {
+    pub(crate) fn forget(&mut self, range: SequenceRange) {
         self.drop_before(range.first.saturating_add(range.len).min(self.next_offset));
     }
 
@@ -266,7 +267,7 @@ impl Messages {
     }
 
     /// Updates the locations of messages that compaction has moved. `moved` is ascending by offset.
-    pub(in crate::queue) fn set_location(&mut self, moved: &[(u64, Location)]) {
+    pub(crate) fn set_location(&mut self, moved: &[(u64, Location)]) {
         let mut rest = moved;
         while let Some((offset, _)) = rest.first() {
             let index = self.chunks.partition_point(|chunk| chunk.end() <= *offset);
@@ -290,7 +291,7 @@ impl Messages {
     }
 
     /// Adds `millis` to the times of all messages.
-    pub(in crate::queue) fn postpone(&mut self, millis: u64) {
+    pub(crate) fn postpone(&mut self, millis: u64) {
         for chunk in &mut self.chunks {
             self.index_bytes -= chunk.index_bytes();
             self.end = chunk.postpone(millis);

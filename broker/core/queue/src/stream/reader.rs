@@ -4,16 +4,17 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use warren_model::Location;
+use warren_model::spare_capacity::SpareCapacity;
+
 use super::chunk::{Chunk, RecordCursor};
 use super::filter::Filter;
 use super::messages::Messages;
 use super::record::Record;
+use crate::dispatch::MessageSource;
 use crate::limits::{READ_AHEAD_SCAN, STREAM_CONSUMERS, STREAM_SCAN};
-use crate::location::Location;
-use crate::queue::dispatch::MessageSource;
-use crate::queue::read_ahead::ReadAhead;
-use crate::queue::{PositionRange, StreamSubscription};
-use crate::spare_capacity::SpareCapacity;
+use crate::read_ahead::ReadAhead;
+use crate::{PositionRange, StreamSubscription};
 
 /// The low bits of a position are the delivery number, and the high bits are the consumer number.
 ///
@@ -25,12 +26,12 @@ const _: () = assert!(STREAM_CONSUMERS as u64 <= 1 << (u64::BITS - DELIVERY_BITS
 
 /// A message that a reader returns.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::queue) struct StreamRead {
+pub(crate) struct StreamRead {
     /// Position, which settlements refer to.
-    pub(in crate::queue) position: u64,
+    pub(crate) position: u64,
     /// Offset in the stream.
-    pub(in crate::queue) offset: u64,
-    pub(in crate::queue) record: Record,
+    pub(crate) offset: u64,
+    pub(crate) record: Record,
 }
 
 /// Read position of one consumer.
@@ -60,7 +61,7 @@ struct Cursor {
 
 /// Readers of a stream, by the numbers of their consumers.
 #[derive(Debug, Default)]
-pub(in crate::queue) struct Readers {
+pub(crate) struct Readers {
     readers: BTreeMap<u32, Box<Reader>>,
     /// Number of deliveries to all readers so far.
     deliveries: u64,
@@ -75,7 +76,7 @@ pub(in crate::queue) struct Readers {
 
 impl Readers {
     /// Starts reading for the consumer `number`, which must be below [`STREAM_CONSUMERS`].
-    pub(in crate::queue) fn attach(
+    pub(crate) fn attach(
         &mut self,
         number: u32,
         subscription: &StreamSubscription,
@@ -94,7 +95,7 @@ impl Readers {
     }
 
     /// Removes the readers of former consumers once they outnumber the `count` current ones, which `exists` identifies.
-    pub(in crate::queue) fn remove_former(&mut self, count: usize, exists: impl Fn(u32) -> bool) {
+    pub(crate) fn remove_former(&mut self, count: usize, exists: impl Fn(u32) -> bool) {
         if self.readers.len() <= 2 * count {
             return;
         }
@@ -106,14 +107,14 @@ impl Readers {
     }
 
     /// Returns whether a consumer reads its messages from the disk.
-    pub(in crate::queue) fn is_cold(&self, number: u32) -> bool {
+    pub(crate) fn is_cold(&self, number: u32) -> bool {
         self.readers
             .get(&number)
             .is_some_and(|reader| reader.read_ahead.is_cold())
     }
 
     /// Prefetches a consumer's next messages from disk if necessary.
-    pub(in crate::queue) fn read_ahead(
+    pub(crate) fn read_ahead(
         &mut self,
         number: u32,
         messages: &Messages,
@@ -138,7 +139,7 @@ impl Readers {
 
     /// Returns a consumer's next message, provided that `accepts` returns true for its location. If there is no next
     /// message, [`Self::wake`] or [`Self::resume`] reports the consumer once it can continue.
-    pub(in crate::queue) fn read(
+    pub(crate) fn read(
         &mut self,
         number: u32,
         messages: &Messages,
@@ -169,7 +170,7 @@ impl Readers {
     }
 
     /// If new messages have arrived, calls `rejoin` for the consumers that had read all messages.
-    pub(in crate::queue) fn wake(&mut self, messages: &Messages, mut rejoin: impl FnMut(u32)) {
+    pub(crate) fn wake(&mut self, messages: &Messages, mut rejoin: impl FnMut(u32)) {
         if self.woken_at != messages.next_offset() {
             self.woken_at = messages.next_offset();
             for number in self.at_end.drain(..) {
@@ -182,19 +183,19 @@ impl Readers {
     }
 
     /// Returns the consumer's next offset. Retention may already have dropped that message.
-    pub(in crate::queue) fn next_offset(&self, number: u32) -> u64 {
+    pub(crate) fn next_offset(&self, number: u32) -> u64 {
         self.readers
             .get(&number)
             .map_or(0, |reader| reader.cursor.offset)
     }
 
     /// Returns true if scans are paused until [`Self::resume`].
-    pub(in crate::queue) fn has_paused(&self) -> bool {
+    pub(crate) fn has_paused(&self) -> bool {
         !self.paused.is_empty()
     }
 
     /// Calls `rejoin` for the consumers whose scans were paused.
-    pub(in crate::queue) fn resume(&mut self, mut rejoin: impl FnMut(u32)) {
+    pub(crate) fn resume(&mut self, mut rejoin: impl FnMut(u32)) {
         for number in self.paused.drain(..) {
             self.readers
                 .entry(number)
@@ -205,7 +206,7 @@ impl Readers {
 
     /// Returns the consumer that the deliveries in `range` went to, and how many there are. Deliveries to a previous
     /// consumer with the same number don't count.
-    pub(in crate::queue) fn settled(&self, range: PositionRange) -> Option<(u32, u32)> {
+    pub(crate) fn settled(&self, range: PositionRange) -> Option<(u32, u32)> {
         let number = (range.first >> DELIVERY_BITS) as u32;
         let reader = self.readers.get(&number)?;
         let first = range.first % DELIVERIES;

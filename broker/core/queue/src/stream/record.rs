@@ -20,8 +20,8 @@
 
 use alloc::vec::Vec;
 
-use crate::encoding::{put_marked, put_varint, take_marked, take_varint};
-use crate::location::Location;
+use warren_model::Location;
+use warren_model::encoding::{put_marked, put_varint, take_marked, take_varint};
 
 const SEGMENT: u8 = 1;
 const OFFSET: u8 = 1 << 1;
@@ -33,15 +33,15 @@ const KNOWN: u8 = SEGMENT | OFFSET | LEN | TIME | VALUE | SHARED;
 
 /// A message of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::queue) struct Record {
+pub(crate) struct Record {
     /// Location of the publish command.
-    pub(in crate::queue) location: Location,
+    pub(crate) location: Location,
     /// Set if the command has other target queues too.
-    pub(in crate::queue) shared: bool,
+    pub(crate) shared: bool,
     /// Time of the publish in milliseconds since the Unix epoch.
-    pub(in crate::queue) time_ms: u64,
+    pub(crate) time_ms: u64,
     /// Fingerprint of the filter value, see [`fingerprint`].
-    pub(in crate::queue) value: Option<u32>,
+    pub(crate) value: Option<u32>,
 }
 
 /// Fields of the previous record, which the next record is encoded relative to.
@@ -138,7 +138,7 @@ fn take_u32(bytes: &mut &[u8]) -> Option<u32> {
 ///
 /// In rare cases, two values have the same fingerprint. Clients must check the value of each
 /// message anyway, because RabbitMQ's filters select whole chunks.
-pub(in crate::queue) fn fingerprint(value: &[u8]) -> u32 {
+pub(crate) fn fingerprint(value: &[u8]) -> u32 {
     value.iter().fold(0x811c_9dc5, |hash, byte| {
         (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193)
     })

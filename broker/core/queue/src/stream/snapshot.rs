@@ -10,22 +10,23 @@
 
 use alloc::vec::Vec;
 
+use warren_model::command::SequenceRange;
+use warren_model::encoding::{put_varint, take_varint};
+
 use super::chunk::{CHUNK_MESSAGES, Chunk};
 use super::messages::Messages;
-use crate::command::SequenceRange;
-use crate::encoding::{put_varint, take_varint};
-use crate::queue::store::{Extra, LoggedMessage};
+use crate::store::{Extra, LoggedMessage};
 
 /// Messages of a stream at the time of a snapshot.
 #[derive(Debug, Clone)]
-pub(in crate::queue) struct SharedStream {
+pub(crate) struct SharedStream {
     pub(super) first_offset: u64,
     pub(super) chunks: Vec<Chunk>,
 }
 
 impl SharedStream {
     /// Messages from the first offset on, in order.
-    pub(in crate::queue) fn logged(&self) -> impl Iterator<Item = LoggedMessage> + '_ {
+    pub(crate) fn logged(&self) -> impl Iterator<Item = LoggedMessage> + '_ {
         let messages = self.chunks.iter().flat_map(Chunk::messages);
         let kept = messages.skip_while(|(offset, _)| *offset < self.first_offset);
         kept.map(|(sequence, record)| LoggedMessage {
@@ -38,7 +39,7 @@ impl SharedStream {
         })
     }
 
-    pub(in crate::queue) fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_varint(self.first_offset, out);
         put_varint(self.chunks.len() as u64, out);
         for chunk in &self.chunks {
@@ -50,7 +51,7 @@ impl SharedStream {
 
     /// Decodes a stream and advances `bytes` past it. `next_offset` is the offset of its next
     /// message. Returns `None` if the stream is invalid.
-    pub(in crate::queue) fn decode(bytes: &mut &[u8], next_offset: u64) -> Option<Messages> {
+    pub(crate) fn decode(bytes: &mut &[u8], next_offset: u64) -> Option<Messages> {
         let first_offset = take_varint(bytes)?;
         let mut chunks = Vec::new();
         for _ in 0..take_varint(bytes)? {
@@ -81,9 +82,10 @@ impl SharedStream {
 mod tests {
     use alloc::vec;
 
+    use warren_model::Location;
+
     use super::super::Record;
     use super::*;
-    use crate::location::Location;
 
     /// A stream with 300 messages, of which the first 20 are settled.
     fn messages() -> Messages {

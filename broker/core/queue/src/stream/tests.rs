@@ -4,14 +4,14 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use warren_model::Location;
+use warren_model::command::SequenceRange;
 
 use super::chunk::{CHUNK_MESSAGES, Chunk};
 use super::*;
-use crate::command::SequenceRange;
 use crate::limits::{STREAM_CONSUMERS, STREAM_SCAN};
-use crate::location::Location;
-use crate::queue::settlement_log::SettlementLog;
-use crate::queue::{PositionRange, StreamOffset, StreamSubscription};
+use crate::settlement_log::SettlementLog;
+use crate::{PositionRange, StreamOffset, StreamSubscription};
 
 const UNLIMITED: Retention = Retention {
     max_bytes: None,

@@ -2,8 +2,9 @@
 
 use alloc::boxed::Box;
 
+use warren_model::ClaimToken;
+
 use super::*;
-use crate::ClaimToken;
 use crate::limits::{CLAIM_TIMEOUT_MILLIS, DISCONNECTED_CLAIMANTS};
 
 /// Subscribes `connection` as a claimant whose token is this number, too.

@@ -3,8 +3,9 @@
 use alloc::collections::BTreeSet;
 use std::string::ToString;
 
+use warren_model::command::{ENTRY_HEADER_LEN, REFERENCE_LEN};
+
 use super::*;
-use crate::command::{ENTRY_HEADER_LEN, REFERENCE_LEN};
 
 /// The only queue of the second shard.
 const OTHER: QueueId = QueueId(2);

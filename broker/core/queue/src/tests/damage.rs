@@ -1,7 +1,8 @@
 //! Messages whose bytes have changed in the log.
 
+use warren_model::Location;
+
 use super::*;
-use crate::location::Location;
 
 /// A queue with the messages "a", "b" and "c" after a restart. The second one is damaged.
 fn damaged_queue(settings: QueueSettings) -> World {

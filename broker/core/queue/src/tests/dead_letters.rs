@@ -474,7 +474,7 @@ fn memory_of_waiting_dead_letters_is_released() {
     }
     let capacity = |world: &World| {
         let features = world.shard.queues[&QUEUE].features.as_ref();
-        features.map_or(0, |features| features.dead.capacity())
+        features.map_or(0, |features| features.dead_letters.capacity())
     };
     world.tick(NOW + 10);
     assert!(capacity(&world) >= 19 * DEAD_LETTERS_IN_FLIGHT);

@@ -294,7 +294,7 @@ fn large_message_is_cached_for_its_first_delivery_only() {
     let mut world = World::with_queue(true, false);
     world.subscribe(consumer(1), false, 0);
     world.handle(ShardInput::Publish(publish(
-        &[&"x".repeat(crate::limits::MESSAGE_CACHE_BYTES)],
+        &[&"x".repeat(limits::MESSAGE_CACHE_BYTES)],
         true,
     )));
     world.commit();

@@ -53,7 +53,7 @@ fn client_is_not_idle_while_the_queue_waits_for_a_claim() {
     let mut world = world.restarted();
     world.tick(NOW);
     assert_eq!(world.shard.absent_claimants(&Only(QUEUE), |_| true), 1);
-    world.tick(NOW + crate::limits::CLAIM_TIMEOUT_MILLIS);
+    world.tick(NOW + limits::CLAIM_TIMEOUT_MILLIS);
     assert_eq!(world.shard.absent_claimants(&Only(QUEUE), |_| true), 0);
 }
 

@@ -1,8 +1,9 @@
 //! Messages that the log contains once for queues of several shards.
 
+use warren_model::Location;
+use warren_model::command::{ENTRY_HEADER_LEN, Entry, PendingLinks, SharedMessage};
+
 use super::*;
-use crate::command::{ENTRY_HEADER_LEN, Entry, PendingLinks, SharedMessage};
-use crate::location::Location;
 
 const BODY: &str = "shared body";
 

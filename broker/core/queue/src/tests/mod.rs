@@ -44,13 +44,12 @@ use std::string::String;
 use bytes::Bytes;
 use warren_amqp::BasicProperties;
 use warren_amqp::content::encode_header_payload;
+use warren_model::command::{Attributes, Link, PublishHead, add_checksum};
+use warren_model::{ChannelKey, ConnectionId, Location};
 
 use super::*;
 use crate::body_reader::BodyReader;
-use crate::command::{Attributes, Link, PublishHead, add_checksum};
 use crate::fake_log::FakeLog;
-use crate::location::Location;
-use crate::{ChannelKey, ConnectionId};
 
 pub(super) const QUEUE: QueueId = QueueId(1);
 /// Clock of the shard when a test starts, in milliseconds.

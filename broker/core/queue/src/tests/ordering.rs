@@ -238,10 +238,7 @@ fn few_messages_wait_behind_keys_during_a_memory_alarm() {
     (1..100).for_each(|second| world.tick(NOW + second * 1_000));
     assert_eq!(bodies(&mut world), ["a0"]);
     // The busy key is an entry, too.
-    assert_eq!(
-        behind_keys(&world) + 1,
-        crate::limits::KEY_ENTRIES_DURING_ALARM
-    );
+    assert_eq!(behind_keys(&world) + 1, limits::KEY_ENTRIES_DURING_ALARM);
     world.settle(&[0], Settlement::Ack);
     assert_eq!(bodies(&mut world), ["a1"], "the busy key continues");
     world.shard.set_memory_alarm(false);

@@ -3,10 +3,10 @@
 use alloc::sync::{Arc, Weak};
 
 use proptest::prelude::*;
+use warren_model::command::Message;
 
 use super::*;
-use crate::command::Message;
-use crate::queue::{Page, PagedMessage, Pager};
+use crate::{Page, PagedMessage, Pager};
 
 /// Keeps pages of three messages in memory.
 #[derive(Default)]

@@ -7,9 +7,9 @@ use alloc::collections::BTreeSet;
 use proptest::collection::vec as vec_of;
 use proptest::prelude::*;
 use proptest::sample::{select, subsequence};
+use warren_topology::queue_arguments_page;
 
 use super::*;
-use crate::topology::queue_arguments_page;
 
 /// The longest time between two steps, in milliseconds.
 const STEP_MILLIS: u64 = 50;

@@ -1,7 +1,8 @@
 //! Repeated publishes of a publisher that numbers them.
 
+use warren_model::command::PublishNumber;
+
 use super::*;
-use crate::command::PublishNumber;
 use crate::limits::REPLAYED_DUPLICATES;
 
 fn numbered(number: u64) -> Attributes<'static> {

@@ -2,16 +2,16 @@
 //! after a restart, and a replay must restore the same state. In half of the runs, the publisher
 //! numbers its publishes and repeats some of them. It must get the same answers.
 //!
-//! `WARREN_SEED=<seed> cargo test -p warren-core --test shard keys` repeats the run.
+//! `WARREN_SEED=<seed> cargo test -p warren-queue --test shard keys` repeats the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use warren_core::command::{Attributes, PublishNumber};
-use warren_core::queue::{
+use warren_model::command::{Attributes, PublishNumber};
+use warren_model::{ConnectionId, ConsumerKey, QueueId};
+use warren_queue::{
     Deduplication, Event, GotMessage, Overflow, PublishBatch, QueueKind, QueueSettings, Receipt,
     Shard, ShardInput, ShardOutput,
 };
-use warren_core::{ConnectionId, ConsumerKey, QueueId};
 
 use crate::dice::{Dice, seed};
 use crate::memory_log::{Checkpoint, id};

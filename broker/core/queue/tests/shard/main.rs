@@ -38,12 +38,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
-use warren_core::command::{Attributes, PublishNumber};
-use warren_core::queue::{
+use warren_model::command::{Attributes, PublishNumber};
+use warren_model::{ChannelKey, ConnectionId, ConsumerKey, Location, QueueId};
+use warren_queue::{
     Delivery, Event, GotMessage, PositionRange, PublishBatch, QueueSettings, Receipt, Settlement,
     ShardInput, ShardOutput, Snapshot, Subscription,
 };
-use warren_core::{ChannelKey, ConnectionId, ConsumerKey, Location, QueueId};
 
 use dice::{Dice, config};
 use memory_log::{Point, id};

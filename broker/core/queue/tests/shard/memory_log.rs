@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use warren_core::command::{
+use warren_model::command::{
     Command, Entry, MovedMessage, Reference, decode_command, encode_compaction, place_compaction,
 };
-use warren_core::queue::{LiveRecord, Snapshot};
-use warren_core::{BodyReader, Location, Message};
+use warren_model::{Location, Message};
+use warren_queue::{BodyReader, LiveRecord, Snapshot};
 
 /// Size of a full segment in bytes. The record that reaches it is the last one.
 const SEGMENT_BYTES: u32 = 2 << 10;

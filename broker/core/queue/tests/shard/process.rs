@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 
-use warren_core::command::{Attributes, Entry, PublishHead, add_checksum};
-use warren_core::queue::{Shard, ShardInput, ShardOutput, Snapshot};
-use warren_core::{Location, QueueId};
+use warren_model::command::{Attributes, Entry, PublishHead, add_checksum};
+use warren_model::{Location, QueueId};
+use warren_queue::{Shard, ShardInput, ShardOutput, Snapshot};
 
 use crate::memory_log::{Checkpoint, Kind, Log, Point};
 

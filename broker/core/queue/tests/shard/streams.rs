@@ -12,12 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
-use warren_core::command::Attributes;
-use warren_core::queue::{
+use warren_model::command::Attributes;
+use warren_model::{ConnectionId, ConsumerKey, Location, QueueId};
+use warren_queue::{
     Delivery, Event, PositionRange, PublishBatch, QueueKind, QueueSettings, Settlement, ShardInput,
     ShardOutput, Snapshot, StreamOffset, StreamSubscription, Subscription,
 };
-use warren_core::{ConnectionId, ConsumerKey, Location, QueueId};
 
 use crate::dice::{Dice, config};
 use crate::memory_log::{Point, id};

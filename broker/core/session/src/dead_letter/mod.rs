@@ -11,7 +11,7 @@
 //!
 //! The router drops unroutable messages.
 //! With the strategy `at-least-once` it returns them to the source queue, which sends them again after
-//! [`DEAD_LETTER_RETRY_MILLIS`](crate::limits::DEAD_LETTER_RETRY_MILLIS). With any strategy, it also returns a message
+//! [`DEAD_LETTER_RETRY_MILLIS`](warren_queue::limits::DEAD_LETTER_RETRY_MILLIS). With any strategy, it also returns a message
 //! for which the node has [no room](RouterContext::admit).
 
 mod outgoing;

@@ -3,18 +3,18 @@
 use alloc::vec::Vec;
 
 use warren_amqp::{Header, Properties, PropertyChanges, Table, TableBuilder, Value};
+use warren_model::command::{Attributes, Extensions, Message, routing_text, short_key};
+use warren_model::header;
+use warren_model::limits::DEAD_LETTER_DOUBLINGS;
+use warren_model::time::delay_millis;
+use warren_queue::{DeadLetter, DeadLetterReason};
+use warren_topology::{Envelope, Route, Routes, Topology};
 
 use super::RouterContext;
 use super::target::DeadLetterTarget;
 use super::x_death::{XDeath, XDeathEntry, routing_keys_in};
-use crate::command::{Attributes, Extensions, Message, routing_text, short_key};
-use crate::header;
-use crate::limits::DEAD_LETTER_DOUBLINGS;
-use crate::queue::{DeadLetter, DeadLetterReason};
-use crate::session::{attributes_for, parse_expiration};
 use crate::shard_inputs::Parts;
-use crate::time::delay_millis;
-use crate::topology::{Envelope, Route, Routes, Topology};
+use crate::{attributes_for, parse_expiration};
 
 /// A message on its way to its next queues.
 #[derive(Debug)]

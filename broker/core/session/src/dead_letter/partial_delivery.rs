@@ -3,8 +3,9 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
+use warren_model::QueueId;
+
 use super::router::Source;
-use crate::identity::QueueId;
 use crate::limits::{PARTIAL_DELIVERIES, PARTIAL_DELIVERY_QUEUES};
 
 /// Queues that accepted a dead letter, by source.
@@ -53,8 +54,9 @@ impl PartialDeliveries {
 
 #[cfg(test)]
 mod tests {
+    use warren_model::ShardId;
+
     use super::*;
-    use crate::identity::ShardId;
 
     fn source(position: u64) -> Source {
         Source {

@@ -4,15 +4,16 @@ use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
 use alloc::vec::Vec;
 
+use warren_model::{ChannelKey, ConnectionId, QueueId, ShardId};
+use warren_queue::{
+    BatchKind, DeadLetter, DeadLetterReason, Event, PositionRange, Receipt, Settlement, ShardInput,
+};
+use warren_topology::{Route, Routes, Topology};
+
 use super::outgoing::OutgoingMessage;
 use super::partial_delivery::PartialDeliveries;
 use super::target::TargetCache;
-use crate::identity::{ChannelKey, ConnectionId, QueueId, ShardId};
-use crate::queue::{
-    BatchKind, DeadLetter, DeadLetterReason, Event, PositionRange, Receipt, Settlement, ShardInput,
-};
-use crate::shard_inputs::{Parts, ShardInputs, bytes_per_queue};
-use crate::topology::{Route, Routes, Topology};
+use crate::shard_inputs::{Parts, ShardInputs, bytes_per_queue, split_into_batches};
 
 /// Dependencies of the router.
 pub struct RouterContext<'a> {
@@ -255,7 +256,7 @@ impl DeadLetterRouter {
         self.last_in_flight += 1;
         let payload = self.shards.payload(parts, targets.len());
         for group in targets.chunk_by(|a, b| !in_flight.is_retry && a.shard == b.shard) {
-            for (kind, queues) in BatchKind::split(group, persistent) {
+            for (kind, queues) in split_into_batches(group, persistent) {
                 self.last_publish += 1;
                 in_flight.unconfirmed += 1;
                 let connection = ConnectionId::NODE;
@@ -355,7 +356,7 @@ impl DeadLetterRouter {
 /// Returns the memory that a message of `bytes` needs for itself in `targets`. The bytes of a logged message are not in memory.
 /// Those of another one count in full, because the source queue may share its copy with other queues, or have it on disk.
 fn bytes_in_memory(targets: &[Route], persistent: bool, bytes: u64) -> u64 {
-    let mut batches = BatchKind::split(targets, persistent);
+    let mut batches = split_into_batches(targets, persistent);
     let is_logged = batches.all(|(kind, _)| kind == BatchKind::Logged);
     if is_logged { 0 } else { bytes }
 }

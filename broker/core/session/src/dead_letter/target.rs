@@ -3,10 +3,11 @@
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 
-use crate::identity::QueueId;
+use warren_model::QueueId;
+use warren_queue::DeadLettering;
+use warren_topology::{QueueRecord, Topology};
+
 use crate::limits::DEAD_LETTER_TARGETS;
-use crate::queue::DeadLettering;
-use crate::topology::{QueueRecord, Topology};
 
 /// Dead-letter exchange of a queue, or the exchange of a delayed queue.
 #[derive(Debug, PartialEq, Eq)]

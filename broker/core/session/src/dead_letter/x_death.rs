@@ -8,10 +8,10 @@ use alloc::vec::Vec;
 
 use warren_amqp::table::ArrayBuilder;
 use warren_amqp::{Array, PropertyChanges, Table, TableBuilder, Value};
+use warren_model::header;
+use warren_queue::DeadLetterReason;
 
-use crate::header;
 use crate::limits::{FRAME_MAX, X_DEATH_BYTES};
-use crate::queue::DeadLetterReason;
 
 const X_DEATH: &str = "x-death";
 

@@ -5,9 +5,9 @@ use std::string::String;
 use std::vec::Vec;
 
 use warren_amqp::{ToClient, ToServer, basic};
+use warren_queue::Settlement;
 
 use super::test_broker::*;
-use crate::queue::Settlement;
 
 fn nack(delivery_tag: u64, multiple: bool, requeue: bool) -> ToServer<'static> {
     ToServer::BasicNack(basic::Nack {

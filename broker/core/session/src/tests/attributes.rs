@@ -3,9 +3,9 @@
 use std::vec::Vec;
 
 use warren_amqp::{BasicProperties, Table, TableBuilder, ToServer, basic, exchange, queue};
+use warren_model::command::{Attributes, Publish};
 
 use super::test_broker::*;
-use crate::command::{Attributes, Publish};
 
 fn declare_with(broker: &mut TestBroker, name: &str, write: impl FnOnce(&mut TableBuilder<'_>)) {
     let arguments = TableBuilder::build(write);

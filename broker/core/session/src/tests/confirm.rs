@@ -254,7 +254,7 @@ fn only_a_mandatory_publish_of_the_node_needs_its_queue() {
         (false, true, false),
     ] {
         let mut broker = with_confirms();
-        broker.session(ME).is_internal = is_internal;
+        broker.session(ME).options.is_internal = is_internal;
         let publish = basic::Publish {
             mandatory,
             ..to_queue("q")

@@ -5,10 +5,11 @@ use std::string::{String, ToString};
 use std::vec::Vec;
 
 use warren_amqp::{ToClient, ToServer, basic, queue};
+use warren_queue::Event;
+use warren_queue::limits::DELIVERY_CREDIT_MESSAGES;
 
 use super::test_broker::*;
-use crate::limits::{CONSUMERS_PER_CHANNEL, CONSUMERS_PER_CONNECTION, DELIVERY_CREDIT_MESSAGES};
-use crate::queue::Event;
+use crate::limits::{CONSUMERS_PER_CHANNEL, CONSUMERS_PER_CONNECTION};
 
 fn cancel_ok(consumer_tag: &str) -> ToClient<'_> {
     ToClient::BasicCancelOk(basic::CancelOk { consumer_tag })

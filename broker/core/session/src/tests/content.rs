@@ -7,11 +7,12 @@ use warren_amqp::content::{encode_body_frames, encode_header};
 use warren_amqp::{
     BasicProperties, Frame, Table, TableBuilder, ToClient, ToServer, Value, basic, channel, queue,
 };
+use warren_model::command::{Attributes, Publish};
+use warren_queue::limits::MESSAGE_BYTES;
 
 use super::test_broker::*;
-use crate::command::{Attributes, Publish};
 use crate::limits::{
-    ANNOUNCED_BODY_BYTES, FRAME_MAX, MESSAGE_BYTES, MESSAGE_BYTES_MAX, MessageLimits, OUTPUT_BYTES,
+    ANNOUNCED_BODY_BYTES, FRAME_MAX, MESSAGE_BYTES_MAX, MessageLimits, OUTPUT_BYTES,
     UNFINISHED_BYTES,
 };
 

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::vec::Vec;
 
 use warren_amqp::{ReplyCode, ToClient, ToServer, basic, connection};
+use warren_model::Instant;
+use warren_topology::{Administration, Identity};
 
 use super::test_broker::*;
+use crate::handshake::Handshake;
 use crate::limits::RENEWAL_GRACE_MILLIS;
-use crate::session::handshake::Handshake;
-use crate::session::{AuthenticatedUser, Origin, SessionOutput, State, Waiting};
-use crate::time::Instant;
-use crate::topology::{Administration, Identity};
+use crate::{AuthenticatedUser, Origin, SessionOutput, State, Waiting};
 
 const ALL: &str = "read:*/* write:*/* configure:*/*";
 const UPDATE: (u16, u16) = connection::UpdateSecret::ID;

@@ -1,10 +1,10 @@
 //! Declaration, names and ownership of queues.
 
 use warren_amqp::{Table, ToClient, ToServer, basic, channel, connection, queue};
+use warren_model::Instant;
 
 use super::test_broker::*;
 use crate::limits::CLOSE_MILLIS;
-use crate::time::Instant;
 
 fn declare_ok(queue: &str, message_count: u32, consumer_count: u32) -> ToClient<'_> {
     ToClient::QueueDeclareOk(queue::DeclareOk {

@@ -5,9 +5,9 @@ use std::vec::Vec;
 use std::{format, vec};
 
 use warren_amqp::{BasicProperties, Header, Table, TableBuilder, ToClient, ToServer, basic, queue};
+use warren_topology::Administration;
 
 use super::test_broker::*;
-use crate::topology::Administration;
 
 const PSEUDO_QUEUE: &str = "amq.rabbitmq.reply-to";
 

@@ -5,9 +5,9 @@ use std::vec;
 use std::vec::Vec;
 
 use warren_amqp::{BasicProperties, Table, TableBuilder, ToServer, basic, exchange};
+use warren_topology::Administration;
 
 use super::test_broker::*;
-use crate::topology::Administration;
 
 const USER: &str = "bob";
 

@@ -4,10 +4,10 @@ use std::vec;
 use std::vec::Vec;
 
 use warren_amqp::{ToClient, ToServer, basic};
+use warren_queue::{Event, Settlement, ShardInput};
 
 use super::test_broker::*;
 use crate::limits::FULL_CHANNEL_MILLIS;
-use crate::queue::{Event, Settlement, ShardInput};
 
 /// Duration of a job in milliseconds after which a full channel is paused.
 const LONG_JOB: u64 = 2 * FULL_CHANNEL_MILLIS;

@@ -3,9 +3,9 @@
 use std::format;
 
 use warren_amqp::{ToClient, ToServer, basic, channel, tx};
+use warren_model::command::PublishNumber;
 
 use super::test_broker::*;
-use crate::command::PublishNumber;
 
 /// Opens channel 2 as a publisher whose first publish has the number `next`.
 fn open_publisher(broker: &mut TestBroker, client: usize, next: &str) -> SentFrame {
@@ -26,7 +26,7 @@ fn publishes_are_numbered_after_confirm_select() {
     broker.publish_on(ME, 2, "nowhere", "b");
     broker.publish_on(ME, 2, "q", "c");
     let numbers = broker.batches.iter().map(|batch| {
-        let publish = crate::command::Publish::decode(&batch.commands);
+        let publish = warren_model::command::Publish::decode(&batch.commands);
         let number = publish.expect("a publish command").number();
         number.map(|number| (number.publisher, number.number))
     });

@@ -6,7 +6,7 @@ use std::vec::Vec;
 use warren_amqp::{Table, ToServer, Value, basic, tx};
 
 use super::test_broker::*;
-use crate::session::{
+use crate::{
     ChannelCounters, ChannelStatistics, ConnectionState, ExchangeCounts, SessionStatistics,
 };
 

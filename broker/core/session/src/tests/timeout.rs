@@ -4,9 +4,9 @@ use std::vec;
 use std::vec::Vec;
 
 use warren_amqp::{BasicProperties, ToClient, ToServer, basic, channel, exchange, queue, tx};
+use warren_queue::{Event, Settlement, ShardInput};
 
 use super::test_broker::*;
-use crate::queue::{Event, Settlement, ShardInput};
 
 const TEXT: &str = "PRECONDITION_FAILED - delivery acknowledgement on channel 1 timed out. This timeout value can be \
                     configured, see consumers doc guide to learn more";

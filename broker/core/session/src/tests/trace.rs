@@ -6,13 +6,12 @@ use std::vec::Vec;
 use std::{format, vec};
 
 use warren_amqp::{BasicProperties, Table, TableBuilder, ToServer, basic, queue, tx};
+use warren_model::{ConnectionId, Instant};
+use warren_queue::Settlement;
 
 use super::test_broker::*;
-use crate::identity::ConnectionId;
 use crate::limits::OPEN_SPANS;
-use crate::queue::Settlement;
-use crate::session::{Session, TraceEvent, TraceOutcome};
-use crate::time::Instant;
+use crate::{Session, SessionOptions, TraceEvent, TraceOutcome};
 
 const SAMPLED: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 const UNSAMPLED: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00";
@@ -24,7 +23,7 @@ fn tracing(one_in: u32) -> TestBroker {
     let client = &mut broker.clients[ME];
     let session = core::mem::replace(
         &mut client.session,
-        Session::new(ConnectionId(0), Instant(0)),
+        Session::new(ConnectionId(0), Instant(0), SessionOptions::default()),
     );
     client.session = session.with_tracing(NonZeroU32::new(one_in));
     broker

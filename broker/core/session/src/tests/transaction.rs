@@ -1,9 +1,10 @@
 //! `tx.select`, `tx.commit`, `tx.rollback`.
 
 use warren_amqp::{ToClient, ToServer, basic, channel, confirm, tx};
+use warren_queue::limits::MESSAGE_BYTES;
 
 use super::test_broker::*;
-use crate::limits::{MESSAGE_BYTES, TRANSACTION_BYTES};
+use crate::limits::TRANSACTION_BYTES;
 
 const SELECT: ToServer<'static> = ToServer::TxSelect(tx::Select);
 const COMMIT: ToServer<'static> = ToServer::TxCommit(tx::Commit);

@@ -5,15 +5,14 @@ use std::num::NonZeroU16;
 
 use warren_amqp::frame::PROTOCOL_HEADER;
 use warren_amqp::{ReplyCode, Table, TableBuilder, ToServer, basic, connection, queue};
-use warren_core::limits::TopologyLimits;
-use warren_core::queue::{DeleteConditions, DeleteError, Shard, ShardInput, ShardOutput};
-use warren_core::session::{
-    AuthenticatedUser, MetadataAnswer, MetadataRequest, Session, SessionContext, SessionOutput,
+use warren_model::{ConnectionId, Exception, Instant, Location, Message, QueueId, ShardId};
+use warren_queue::{BodyReader, DeleteConditions, DeleteError, Shard, ShardInput, ShardOutput};
+use warren_session::{
+    AuthenticatedUser, MetadataAnswer, MetadataRequest, Session, SessionContext, SessionOptions,
+    SessionOutput,
 };
-use warren_core::topology::{Change, Identity, Outcome, Request, Topology};
-use warren_core::{
-    BodyReader, ConnectionId, Exception, Instant, Location, Message, QueueId, ShardId,
-};
+use warren_topology::limits::TopologyLimits;
+use warren_topology::{Change, Identity, Outcome, Request, Topology};
 
 pub(crate) const NO_ARGUMENTS: Table<'static> = Table::new(&[]);
 
@@ -47,7 +46,7 @@ impl Broker {
         Self {
             topology: Topology::new(NonZeroU16::MIN, limits),
             shard: Shard::new(),
-            session: Session::new(ConnectionId(1), Instant(0)),
+            session: Session::new(ConnectionId(1), Instant(0), SessionOptions::default()),
             output: SessionOutput::default(),
             unread: Vec::new(),
             meter,

@@ -6,7 +6,8 @@ use warren_amqp::content::encode_header;
 use warren_amqp::{
     BasicProperties, Frame, ToClient, ToServer, basic, channel, confirm, connection, decode_frame,
 };
-use warren_core::limits::{CHANNEL_MAX, FRAME_MAX, TopologyLimits};
+use warren_session::limits::{CHANNEL_MAX, FRAME_MAX};
+use warren_topology::limits::TopologyLimits;
 
 use broker::{Broker, Meter, consume, declare};
 

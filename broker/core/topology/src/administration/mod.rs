@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use warren_amqp::ReplyCode;
+use warren_model::Exception;
 
 use super::Topology;
 use super::access_control::{Resource, Verb};
@@ -29,7 +30,7 @@ use super::request::{Outcome, Prepared, Request};
 use super::shovel::SecretJson;
 use super::users::{PasswordHash, UserLimits};
 use super::vhost::Vhost;
-use crate::{Exception, limits};
+use crate::limits;
 
 /// An administrative request. Creating an existing object updates it, and deleting a missing object
 /// succeeds.

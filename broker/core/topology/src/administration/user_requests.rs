@@ -6,18 +6,18 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use warren_amqp::ReplyCode;
+use warren_model::Exception;
 
 use super::{check_name, check_tags, invalid_pattern, limit_reached};
-use crate::Exception;
-use crate::topology::Topology;
-use crate::topology::administration_change::AdministrationChange;
-use crate::topology::arguments::precondition;
-use crate::topology::change::Change;
-use crate::topology::pattern::Pattern;
-use crate::topology::permission_records::{PermissionsRecord, TopicPermissionsRecord};
-use crate::topology::request::{Outcome, Prepared};
-use crate::topology::users::{PasswordHash, PreviousPassword, UserLimits, UserRecord};
-use crate::topology::vhost::Vhost;
+use crate::Topology;
+use crate::administration_change::AdministrationChange;
+use crate::arguments::precondition;
+use crate::change::Change;
+use crate::pattern::Pattern;
+use crate::permission_records::{PermissionsRecord, TopicPermissionsRecord};
+use crate::request::{Outcome, Prepared};
+use crate::users::{PasswordHash, PreviousPassword, UserLimits, UserRecord};
+use crate::vhost::Vhost;
 
 impl Topology {
     pub(super) fn put_user(

@@ -5,11 +5,11 @@ use alloc::format;
 use alloc::string::{String, ToString};
 
 use warren_amqp::Value;
+use warren_model::Exception;
+use warren_model::value_text::shown;
 
 use super::super::headers::same_value;
 use super::{lookup, precondition};
-use crate::Exception;
-use crate::value_text::shown;
 
 /// Checks that a property is unchanged. `of` names the queue or exchange in error messages.
 pub(in super::super) fn check_property<T: PartialEq + ToString>(
@@ -78,11 +78,9 @@ fn typed<'v>(value: Value<'v>, show: fn(Value<'v>) -> String) -> String {
 /// Prefix of RabbitMQ's reply text. AMQP has no dedicated reply code for this error.
 const INEQUIVALENT: &str = "inequivalent arg";
 
-impl Exception {
-    /// Returns whether a declaration was refused because it differs from the existing object.
-    pub fn is_inequivalent_declaration(&self) -> bool {
-        matches!(self, Self::Channel { text, .. } if text.starts_with(INEQUIVALENT))
-    }
+/// Returns whether a declaration was refused because it differs from the existing object.
+pub fn is_inequivalent_declaration(exception: &Exception) -> bool {
+    matches!(exception, Exception::Channel { text, .. } if text.starts_with(INEQUIVALENT))
 }
 
 /// Builds the error for a declaration that differs from the existing object. `received` and

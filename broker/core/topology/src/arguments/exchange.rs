@@ -14,6 +14,8 @@ use alloc::format;
 use alloc::string::String;
 
 use warren_amqp::Value;
+use warren_model::Exception;
+use warren_model::value_text::printable;
 
 use super::super::federation::MAX_HOPS;
 use super::super::hash_exchange::HashInput;
@@ -21,8 +23,6 @@ use super::super::predeclared::MANAGED_BY;
 use super::super::records::{DELAYED_TYPE, ExchangeKind};
 use super::super::subscriptions::SOURCE_VHOST;
 use super::{check_same, check_size, lookup, precondition, wrong_type};
-use crate::Exception;
-use crate::value_text::printable;
 
 /// Names of the arguments of `exchange.declare` that have an effect.
 pub const EXCHANGE_ARGUMENTS: [&str; 6] = [

@@ -8,12 +8,13 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use warren_amqp::{ReplyCode, Table, TableBuilder, Value};
+use warren_model::Exception;
 
 use super::headers::sorted_entries;
 use super::names::Entity;
-use crate::{Exception, limits};
+use crate::limits;
 
-mod equivalence;
+pub(super) mod equivalence;
 pub(super) mod exchange;
 pub(super) mod queue;
 

@@ -8,6 +8,8 @@ use alloc::string::String;
 
 use bytes::Bytes;
 use warren_amqp::{ReplyCode, Table, TableBuilder, Value};
+use warren_model::Exception;
+use warren_model::value_text::{printable, shown};
 
 use super::super::queue_arguments::{
     ArgumentValue, DEAD_LETTER_EXCHANGE, DEDUPLICATION_HEADER, MAX_AGE, QUEUE_ARGUMENTS,
@@ -16,8 +18,7 @@ use super::super::queue_arguments::{
 use super::super::queue_type::QueueType;
 use super::equivalence::{check_same_value, inequivalent};
 use super::{check_size, lookup, precondition, wrong_type};
-use crate::value_text::{printable, shown};
-use crate::{Exception, limits};
+use crate::limits;
 
 /// Adds `x-queue-type` if it is missing and the default isn't classic, so that the queue keeps its
 /// type if the virtual host's default changes later.
@@ -175,7 +176,9 @@ impl ArgumentValue {
             }
             Self::CacheSize => {
                 let size = positive(value)?;
-                if usize::try_from(size).is_ok_and(|size| size <= limits::DEDUPLICATION_KEYS) {
+                if usize::try_from(size)
+                    .is_ok_and(|size| size <= warren_model::limits::DEDUPLICATION_KEYS)
+                {
                     Ok(())
                 } else {
                     Err(format!("{{max_value_exceeded,{size}}}"))

@@ -10,21 +10,21 @@
 //!
 //! To add an argument, add a row here, add its setting to `queue_settings.rs`, and use the setting where the queue
 //! applies it. An argument without effect needs only the row. Then run
-//! `WARREN_UPDATE=1 cargo test -p warren-core --test queue_arguments` to update the page.
+//! `WARREN_UPDATE=1 cargo test -p warren-topology --test queue_arguments` to update the page.
 //!
 //! The policy key of an argument is its name without `x-`.
 
 mod page;
 
 use warren_amqp::Value;
-
-use super::queue_type::{QueueType, QueueTypes};
-use crate::limits;
-use crate::queue_settings::{
+use warren_model::queue_settings::{
     DeadLettering, Deduplication, OrderingKey, Overflow, QueueKind, QueueSettings, RetryDelay,
     RetryType,
 };
-use crate::time::interval_millis;
+use warren_model::time::interval_millis;
+
+use super::queue_type::{QueueType, QueueTypes};
+use crate::limits;
 
 pub use page::queue_arguments_page;
 
@@ -99,7 +99,7 @@ pub(super) enum ArgumentValue {
     Version,
     /// One of these strings. The second field is RabbitMQ's error for other strings.
     OneOf(&'static [&'static str], &'static str),
-    /// An integer from 1 to [`limits::DEDUPLICATION_KEYS`].
+    /// An integer from 1 to [`warren_model::limits::DEDUPLICATION_KEYS`].
     CacheSize,
     /// [`DEDUPLICATION_HEADER`].
     DeduplicationHeader,

@@ -115,7 +115,10 @@ impl ArgumentValue {
             Self::Age => "a number and a unit: `Y`, `M`, `D`, `h`, `m` or `s`".to_string(),
             Self::Version => "2".to_string(),
             Self::OneOf(values, _) => format!("`{}`", values.join("`, `")),
-            Self::CacheSize => format!("integer from 1 to {}", crate::limits::DEDUPLICATION_KEYS),
+            Self::CacheSize => format!(
+                "integer from 1 to {}",
+                warren_model::limits::DEDUPLICATION_KEYS
+            ),
             Self::OrderingKey => {
                 "`routing-key` or `header:NAME`; excludes `x-max-priority`".to_string()
             }

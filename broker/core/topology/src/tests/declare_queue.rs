@@ -318,7 +318,7 @@ fn arguments_are_limited() {
         assert_eq!(arguments.len(), size);
         declare_queue("q", |declaration| declaration.arguments = arguments)
     };
-    let limit = crate::limits::ARGUMENTS_BYTES;
+    let limit = limits::ARGUMENTS_BYTES;
     let text = "arguments of queue 'q' in vhost '/' are 16385 bytes, more than 16384";
     fixture.refused(of_size(limit + 1), 406, text);
     fixture.execute(of_size(limit));

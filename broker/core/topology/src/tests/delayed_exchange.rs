@@ -1,10 +1,10 @@
 //! Exchanges of the type `x-delayed-message` and their internal queues.
 
 use warren_amqp::Value;
+use warren_model::queue_settings::QueueKind;
 
 use super::*;
 use crate::limits;
-use crate::queue::QueueKind;
 
 const DELAYED: &str = "x-delayed-message";
 

@@ -1,12 +1,12 @@
 //! Effective settings of declared queues.
 
 use warren_amqp::Value;
-
-use super::*;
-use crate::queue::{
+use warren_model::queue_settings::{
     DeadLettering, Deduplication, OrderingKey, Overflow, QueueKind, QueueSettings, RetryDelay,
     RetryType,
 };
+
+use super::*;
 
 fn settings(queue_type: &str, arguments: impl FnOnce(&mut TableBuilder<'_>)) -> QueueSettings {
     let mut fixture = Fixture::new();

@@ -7,9 +7,9 @@ use core::num::NonZeroU16;
 
 use bytes::Bytes;
 use warren_amqp::{Properties, Table, TableBuilder};
+use warren_model::Exception;
 
 use super::*;
-use crate::Exception;
 use crate::limits::QUEUES_DELETED_AT_ONCE;
 
 mod access_control;

@@ -160,7 +160,10 @@ fn arguments_are_limited_to_their_queue_types() {
     accepted(
         "x-cache-size",
         QUEUES,
-        &[one, Value::I64(limits::DEDUPLICATION_KEYS as i64)],
+        &[
+            one,
+            Value::I64(warren_model::limits::DEDUPLICATION_KEYS as i64),
+        ],
     );
     accepted("x-cache-ttl", QUEUES, &[zero, many]);
     accepted(
@@ -314,7 +317,7 @@ fn argument_values_are_checked() {
     refused(
         "x-cache-size",
         QUEUES,
-        Value::I64(limits::DEDUPLICATION_KEYS as i64 + 1),
+        Value::I64(warren_model::limits::DEDUPLICATION_KEYS as i64 + 1),
         ": {max_value_exceeded,1048577}",
     );
 }

@@ -6,7 +6,7 @@ use warren_contract::backup::{
     BackupOverview, DEMOTION_PATH, FULL_BACKUP_PATH, FullBackupRequested, PATH,
 };
 use warren_contract::members;
-use warren_node::observability::problems::ProblemKind;
+use warren_telemetry::problems::ProblemKind;
 
 use crate::handles::ApiHandles;
 use crate::request::ApiRequest;

@@ -4,7 +4,7 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use warren_amqp::{Header, Table};
 use warren_contract::queues::{ReplayRequest, Replayed};
-use warren_core::topology::{REPLACED, Vhost};
+use warren_topology::{REPLACED, Vhost};
 use warren_transfer::message::{Changes, Message};
 
 use super::mover::{message_count, move_first, uninterrupted};
@@ -144,7 +144,7 @@ fn digest(header: &[u8], body: &[u8]) -> Digest {
 
 /// Reads the newest `x-death` entry, but only from real dead letters. A client could forge the header to target a queue
 /// it may not write to.
-fn origin(message: &warren_core::Message) -> Option<Origin> {
+fn origin(message: &warren_model::Message) -> Option<Origin> {
     if !message.is_dead_letter() {
         return None;
     }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 use warren_contract::declared::{DeclaredBinding, DeclaredObject};
-use warren_core::QueueId;
-use warren_core::topology::QueueRecord;
+use warren_model::QueueId;
+use warren_topology::QueueRecord;
 
 use crate::request::ApiRequest;
 use crate::response::{ApiResponse, ApiResult};

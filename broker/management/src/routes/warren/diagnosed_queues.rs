@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value as Json, json};
 use warren_contract::queues::{Severity, SeverityCounts, Verdict};
-use warren_core::QueueId;
-use warren_core::queue::{QueueCounters, QueueFilter, QueueSettings, QueueStatistics};
-use warren_core::topology::{QueueRecord, Vhost};
-use warren_node::statistics::queue_history::QueuePoint;
-use warren_node::statistics::{QueueReport, Rates};
+use warren_engine::statistics::queue_history::QueuePoint;
+use warren_engine::statistics::{QueueReport, Rates};
+use warren_model::QueueId;
 use warren_platform::blocking;
+use warren_queue::{QueueCounters, QueueFilter, QueueSettings, QueueStatistics};
+use warren_topology::{QueueRecord, Vhost};
 
 use super::declared;
 use crate::diagnosis::{Loss, MEAN_INTERVALS, MeanRates, QueueFacts};

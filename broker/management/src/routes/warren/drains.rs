@@ -7,8 +7,8 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use serde_json::json;
 use warren_contract::drains::{Drain, DrainProgress, DrainRequest, PATH, SelectedQueues};
-use warren_core::topology::{QueueNames, QueueSelector};
-use warren_node::network::client_id::ClientId;
+use warren_net::client_id::ClientId;
+use warren_topology::{QueueNames, QueueSelector};
 
 use crate::limits::{DRAIN_SECONDS, SELECTOR_BYTES, STATISTICS_QUEUES};
 use crate::request::ApiRequest;

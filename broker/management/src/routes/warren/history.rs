@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use warren_contract::history::{MessageHistory, NodeHistory};
-use warren_node::limits::SAMPLE_INTERVAL;
+use warren_engine::limits::SAMPLE_INTERVAL;
 
 use crate::request::ApiRequest;
 use crate::response::{ApiError, ApiResponse, ApiResult};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use serde_json::json;
+use warren_cluster::{LocalNode, MemberReport, MemberRole};
 use warren_contract::members::{HAND_OVER_PATH, LIMIT_PATH, Member, MembersLimit, PATH, Role};
-use warren_node::cluster::{LocalNode, MemberReport, MemberRole};
 use warren_replication::NodeId;
 
 use crate::request::ApiRequest;

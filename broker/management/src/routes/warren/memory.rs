@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde_json::json;
 use warren_budget::Class;
 use warren_contract::memory::{ClassMemory, ConnectionMemory, MemoryReport, VhostMemory};
-use warren_core::queue::QueueFilter;
+use warren_queue::QueueFilter;
 
 use crate::request::ApiRequest;
 use crate::response::{ApiResponse, ApiResult};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde_json::{Value as Json, json};
-use warren_core::topology::{Topology, Vhost};
+use warren_topology::{Topology, Vhost};
 
 use crate::routes::bindings::BindingView;
 use crate::routes::{bindings, definitions, permissions, policies, queues};

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use serde_json::json;
 use warren_amqp::Table;
 use warren_contract::queues::{DropRules, MoveRequest, Moved, ReplaceRequest, Replaced};
-use warren_core::ConnectionId;
-use warren_core::queue::{DeadLettering, QueueKind, QueueSettings, QueueStatistics};
-use warren_core::topology::{Action, QueueDeclaration, QueueRecord, Request, Topology};
 use warren_json::arguments;
+use warren_model::ConnectionId;
+use warren_queue::{DeadLettering, QueueKind, QueueSettings, QueueStatistics};
+use warren_topology::{Action, QueueDeclaration, QueueRecord, Request, Topology};
 use warren_transfer::capacity::{Capacity, DropRule, Full};
 use warren_transfer::message::{Changes, Message};
 

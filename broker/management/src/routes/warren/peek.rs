@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use serde_json::Value as Json;
 use warren_budget::Class;
-use warren_core::queue::{Delivery, PeekRange};
-use warren_core::topology::QueueRecord;
 use warren_json::tables::cost_of_table;
 use warren_json::typed_fields::typed_fields;
 use warren_platform::blocking;
+use warren_queue::{Delivery, PeekRange};
+use warren_topology::QueueRecord;
 use warren_transfer::message::Message;
 
 use crate::limits::{GET_BYTES, GET_MESSAGES};

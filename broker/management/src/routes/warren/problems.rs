@@ -3,7 +3,7 @@
 use serde_json::json;
 use warren_contract::node;
 use warren_contract::problems::{PATH, Problem};
-use warren_node::observability::problems::ProblemKind;
+use warren_telemetry::problems::ProblemKind;
 
 use crate::request::ApiRequest;
 use crate::response::{ApiResponse, ApiResult};

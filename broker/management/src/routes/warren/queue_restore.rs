@@ -20,14 +20,14 @@ use warren_backup::{Backup, StoredQueues, StoredRecoveryPoint};
 use warren_budget::{Charge, Class};
 use warren_config::parse_time;
 use warren_contract::queue_restore::{PATH, Report, RestoredQueue, Selection, State};
-use warren_core::QueueId;
-use warren_core::queue::{QueueStatistics, StoredMessage};
-use warren_core::session::{ALL_REDELIVERED, KEEP_ADDRESSES};
-use warren_core::topology::{Identity, QueueRecord};
-use warren_node::observability::audit_log;
+use warren_model::QueueId;
 use warren_platform::blocking;
 use warren_platform::random::random;
 use warren_platform::wall_clock::{rfc3339, wall_clock_ms};
+use warren_queue::{QueueStatistics, StoredMessage};
+use warren_session::{ALL_REDELIVERED, KEEP_ADDRESSES};
+use warren_telemetry::audit_log;
+use warren_topology::{Identity, QueueRecord};
 use warren_transfer::amqp_client::{AmqpClient, ClientError, durable_queue};
 use warren_transfer::capacity::{Capacity, DropRule};
 use warren_transfer::message::{Changes, Message};
@@ -634,7 +634,7 @@ impl Restore {
 /// Prepares a message of `queue` for publishing. `deadline_ms` is when it would have expired, or left a delayed exchange,
 /// and `time` is the recovery point. Both are Unix times in milliseconds.
 fn restored(
-    original: &warren_core::Message,
+    original: &warren_model::Message,
     queue: &QueueRecord,
     deadline_ms: Option<u64>,
     time: u64,

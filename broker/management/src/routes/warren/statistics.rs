@@ -14,11 +14,11 @@ use percent_encoding::percent_decode_str;
 use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use warren_contract::statistics::{Line, PATH, Peer, QueueSnapshot, Statistics};
-use warren_core::ShardId;
-use warren_core::queue::{QueueFilter, QueueKind, QueueSettings};
-use warren_core::topology::{QueueNames, QueueSelector, Topology};
-use warren_node::network::client_id::ClientId;
-use warren_node::statistics::QueueReport;
+use warren_engine::statistics::QueueReport;
+use warren_model::ShardId;
+use warren_net::client_id::ClientId;
+use warren_queue::{QueueFilter, QueueKind, QueueSettings};
+use warren_topology::{QueueNames, QueueSelector, Topology};
 
 use crate::handles::ApiHandles;
 use crate::limits::{PATTERN_QUEUES, STATISTICS_LIFETIME, STATISTICS_QUEUES};

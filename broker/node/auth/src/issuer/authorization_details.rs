@@ -11,9 +11,9 @@ use std::slice;
 
 use serde_json::Value;
 use warren_config::IssuerConfig;
-use warren_core::topology::ScopePattern;
+use warren_topology::ScopePattern;
 
-use crate::authentication::jwt::Claims;
+use crate::jwt::Claims;
 
 /// Actions that grant a permission at each location.
 const PERMISSIONS: [&str; 3] = ["configure", "write", "read"];

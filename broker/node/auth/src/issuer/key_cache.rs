@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use warren_config::SignatureAlgorithm;
 
 use super::TokenError;
-use crate::authentication::jwt::{Claims, JwtError, UnverifiedToken, VerificationKeys};
+use crate::jwt::{Claims, JwtError, UnverifiedToken, VerificationKeys};
 use crate::limits::{KEYS_LIFETIME, KEYS_REFRESH, KEYS_REFRESH_MIN, KEYS_RETRY};
 
 /// An issuer's latest keys, fetched by a single task.
@@ -175,7 +175,7 @@ mod tests {
     use tokio_util::task::AbortOnDropHandle;
 
     use super::*;
-    use crate::authentication::jwt::tests::{Signer, document};
+    use crate::jwt::tests::{Signer, document};
     use crate::limits::RENEWAL_RETRY_TIME;
 
     const SECOND: Duration = Duration::from_secs(1);

@@ -15,15 +15,15 @@ use serde_json::Value;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 use warren_config::{IssuerConfig, RightsFrom};
-use warren_core::limits::NAME_BYTES;
-use warren_core::topology::{Identity, TokenIdentity, TooManyScopes};
 use warren_platform::https_client::{HttpsClient, HttpsError};
 use warren_platform::wall_clock::unix_seconds;
+use warren_telemetry::metrics::Metrics;
+use warren_topology::limits::NAME_BYTES;
+use warren_topology::{Identity, TokenIdentity, TooManyScopes};
 
 use super::Authenticated;
 use super::jwt::{Claims, JwtError, KeySetError, UnverifiedToken, VerificationKeys};
 use crate::limits::{KEYS_REFRESH, NOT_BEFORE_LEEWAY};
-use crate::observability::metrics::Metrics;
 use key_cache::KeyCache;
 
 /// A token issuer and its cached keys.

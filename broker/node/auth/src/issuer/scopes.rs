@@ -6,7 +6,7 @@ use serde_json::Value;
 use warren_config::IssuerConfig;
 
 use super::authorization_details;
-use crate::authentication::jwt::Claims;
+use crate::jwt::Claims;
 
 /// Returns the scopes for this broker, without their prefix.
 pub(super) fn scopes_of(claims: &Claims, config: &IssuerConfig) -> BTreeSet<String> {

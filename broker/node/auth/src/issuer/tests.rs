@@ -351,7 +351,7 @@ fn authorization_details_of_the_configured_type_become_scopes() {
 
 #[test]
 fn a_token_with_too_many_scopes_is_refused() {
-    let count = warren_core::limits::TOKEN_SCOPES + 1;
+    let count = warren_topology::limits::TOKEN_SCOPES + 1;
     let repeated = "orders.read:a/b ".repeat(count);
     assert!(read(&issuer(""), json!({"scope": repeated})).is_ok());
     let scope: Vec<_> = (0..count)

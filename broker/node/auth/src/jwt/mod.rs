@@ -16,9 +16,9 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 use warren_config::SignatureAlgorithm;
+use warren_net::client_id::PodUid;
 
 use crate::limits::{ISSUER_KEYS, TOKEN_BYTES};
-use crate::network::client_id::PodUid;
 
 /// A well-formed token whose signature has not been verified.
 pub(super) struct UnverifiedToken<'t> {

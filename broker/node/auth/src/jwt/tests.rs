@@ -12,7 +12,7 @@ use serde_json::json;
 use super::*;
 
 /// A key that signs tokens.
-pub(in crate::authentication) struct Signer {
+pub(crate) struct Signer {
     algorithm: SignatureAlgorithm,
     key: Private,
 }
@@ -24,7 +24,7 @@ enum Private {
 }
 
 impl Signer {
-    pub(in crate::authentication) fn new(algorithm: SignatureAlgorithm) -> Self {
+    pub(crate) fn new(algorithm: SignatureAlgorithm) -> Self {
         let elliptic = |of| Private::Elliptic(EcdsaKeyPair::generate(of).expect("a key"));
         let key = match algorithm {
             SignatureAlgorithm::ES256 => elliptic(&ECDSA_P256_SHA256_FIXED_SIGNING),
@@ -38,7 +38,7 @@ impl Signer {
     }
 
     /// The public key, as issuers publish it.
-    pub(in crate::authentication) fn public(&self, id: &str) -> Value {
+    pub(crate) fn public(&self, id: &str) -> Value {
         let base64 = |octets: &[u8]| BASE64_URL_SAFE_NO_PAD.encode(octets);
         match &self.key {
             Private::Rsa(key) => {
@@ -86,14 +86,14 @@ impl Signer {
     }
 
     /// Signs a token with the given header and claims.
-    pub(in crate::authentication) fn token_with(&self, head: &Value, claims: &Value) -> String {
+    pub(crate) fn token_with(&self, head: &Value, claims: &Value) -> String {
         let part = |value: &Value| BASE64_URL_SAFE_NO_PAD.encode(value.to_string());
         let signed = format!("{}.{}", part(head), part(claims));
         let signature = BASE64_URL_SAFE_NO_PAD.encode(self.sign(signed.as_bytes()));
         format!("{signed}.{signature}")
     }
 
-    pub(in crate::authentication) fn token(&self, id: &str, claims: &Value) -> String {
+    pub(crate) fn token(&self, id: &str, claims: &Value) -> String {
         self.token_with(
             &json!({"alg": self.algorithm, "kid": id, "typ": "JWT"}),
             claims,
@@ -124,7 +124,7 @@ fn element(der: &[u8]) -> (&[u8], &[u8], &[u8]) {
 }
 
 /// Returns a key set as issuers publish it.
-pub(in crate::authentication) fn document(keys: &[Value]) -> Vec<u8> {
+pub(crate) fn document(keys: &[Value]) -> Vec<u8> {
     json!({ "keys": keys }).to_string().into_bytes()
 }
 

@@ -12,26 +12,25 @@ use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep, sleep_until};
 use warren_budget::{Charge, Class};
 use warren_config::{Config, DefaultCredentials, DefaultUserConfig, FirstUser};
-use warren_core::Secret;
-use warren_core::session::Login;
-use warren_core::topology::{HashingAlgorithm, Identity, PasswordHash, Topology};
+use warren_model::Secret;
 use warren_platform::blocking;
 use warren_platform::random::random;
 use warren_platform::wall_clock::wall_clock_ms;
+use warren_resources::alarms::Alarms;
+use warren_resources::alarms::memory::anonymous_bytes;
+use warren_resources::throttling::permits::{KeyedPermit, KeyedPermits};
+use warren_resources::throttling::{lru_cache, source_network};
+use warren_session::Login;
+use warren_topology::{HashingAlgorithm, Identity, PasswordHash, Topology};
 
 use super::LoginError;
 use super::hashing::{self, ExpectedPassword, PLAIN_PASSWORDS, constant_time_eq};
 use super::secret_files::{SecretFile, SecretFiles, read_secret};
-use crate::alarms::Alarms;
-use crate::alarms::memory::anonymous_bytes;
-use crate::authentication::login_throttle::{LoginThrottle, Priority};
 use crate::limits::{
     HASH_BYTES, HASH_MEMORY_INTERVAL, HASH_MEMORY_TIMEOUT, HASHES_AT_ONCE, REFUSED_PASSWORDS,
     VERIFIED_PASSWORDS,
 };
-use crate::throttling::lru_cache;
-use crate::throttling::permits::{KeyedPermit, KeyedPermits};
-use crate::throttling::source_network;
+use crate::login_throttle::{LoginThrottle, Priority};
 
 /// The built-in node user. It exists as long as none is configured and the topology has never had a user.
 pub const GUEST: &str = "guest";

@@ -1,25 +1,23 @@
 //! Tests of passwords.
 
-use super::*;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::num::NonZeroU16;
 use std::time::Duration;
 
 use futures::FutureExt;
-use warren_core::limits::TopologyLimits;
-use warren_core::topology::{
-    AdministrationChange, Change, PreviousPassword, UserLimits, UserRecord,
-};
+use warren_telemetry::metrics::Metrics;
+use warren_topology::limits::TopologyLimits;
+use warren_topology::{AdministrationChange, Change, PreviousPassword, UserLimits, UserRecord};
 
-use crate::authentication::hashing::tests::{hash, take_computed, with_one_hashing_thread};
+use super::*;
+use crate::hashing::tests::{hash, take_computed, with_one_hashing_thread};
 use crate::limits::FAILURES_PER_MINUTE;
-use crate::observability::metrics::Metrics;
 
 const LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const FAR: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 
 /// Creates the passwords of a node with enough memory.
-pub(in crate::authentication) fn new_passwords(config: &Config) -> Passwords {
+pub(crate) fn new_passwords(config: &Config) -> Passwords {
     let metrics = Metrics::new().expect("names differ");
     Passwords::new(config, Arc::new(Alarms::new(metrics)))
 }

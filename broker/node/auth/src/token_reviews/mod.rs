@@ -13,22 +13,21 @@ use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use warren_core::Secret;
+use warren_model::Secret;
 use warren_platform::random::random;
+use warren_resources::throttling::permits::{KeyedPermit, KeyedPermits};
+use warren_resources::throttling::{lru_cache, source_network};
+use warren_telemetry::problems::{ProblemKind, Problems};
 
 use super::jwt::UnverifiedToken;
 use super::token_review_client::{ReviewError, TokenReviewClient};
 use super::{LoginError, Throttling};
-use crate::authentication::login_throttle::{LoginThrottle, Priority};
 use crate::limits::{
     REPEATED_REVIEWS_AT_ONCE, REVIEW_INTERVAL, REVIEW_LIFETIME, REVIEW_LIFETIME_REFUSED,
     REVIEW_PROBE_INTERVAL, REVIEW_QUEUE_TIMEOUT, REVIEWS, REVIEWS_AT_ONCE,
     REVIEWS_OF_SOURCE_AT_ONCE,
 };
-use crate::observability::problems::{ProblemKind, Problems};
-use crate::throttling::lru_cache;
-use crate::throttling::permits::{KeyedPermit, KeyedPermits};
-use crate::throttling::source_network;
+use crate::login_throttle::{LoginThrottle, Priority};
 
 /// Reviews tokens and caches the results for a while.
 pub(super) struct TokenReviews {

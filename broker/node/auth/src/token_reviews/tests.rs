@@ -223,7 +223,7 @@ async fn unresponsive_api_server_does_not_delay_later_logins() {
         ),
         "{refused:?}"
     );
-    assert!(begin.elapsed() < Duration::from_millis(warren_core::limits::HANDSHAKE_MILLIS));
+    assert!(begin.elapsed() < Duration::from_millis(warren_session::limits::HANDSHAKE_MILLIS));
     let told = Instant::now();
     assert!(server.login(&token(0, true)).await.is_err());
     assert_eq!(told, Instant::now());

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use futures::task::AtomicWaker;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
-use warren_core::session::SessionStatistics;
+use warren_session::SessionStatistics;
 
 /// A command that a connection runs at once, even if its client does not read.
 #[derive(Debug)]
@@ -35,23 +35,23 @@ pub enum ConnectionCommand {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct UnreadOutput {
     /// Its memory is needed. The connection is closed if the output can't be paged to disk.
-    pub(crate) exceeds_bytes: bool,
+    pub exceeds_bytes: bool,
     /// Too many connections have full sockets. This one is closed after the send timeout, or during
     /// a memory alarm.
-    pub(crate) exceeds_sockets: bool,
+    pub exceeds_sockets: bool,
 }
 
 /// Users and virtual hosts that were deleted. Their connections are closed.
 #[derive(Debug, Default)]
 pub struct DeletedOwners {
-    pub(crate) users: Vec<Arc<str>>,
-    pub(crate) vhosts: Vec<Arc<str>>,
+    pub users: Vec<Arc<str>>,
+    pub vhosts: Vec<Arc<str>>,
 }
 
 /// A connection's pending commands. It is cheap when empty, because most connections never receive
 /// one.
 #[derive(Debug, Default)]
-pub(crate) struct CommandQueue {
+pub struct CommandQueue {
     waiting: Mutex<Vec<ConnectionCommand>>,
     /// True if `waiting` has commands. The connection's task checks this without a lock.
     any: AtomicBool,
@@ -66,7 +66,7 @@ impl CommandQueue {
     }
 
     /// Returns all waiting commands in order. Pending while there are none.
-    pub(crate) fn poll_take(&self, context: &Context<'_>) -> Poll<Vec<ConnectionCommand>> {
+    pub fn poll_take(&self, context: &Context<'_>) -> Poll<Vec<ConnectionCommand>> {
         self.task.register(context.waker());
         if self.any.swap(false, Ordering::AcqRel) {
             return Poll::Ready(std::mem::take(&mut *self.waiting()));

@@ -5,14 +5,13 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use tracing::info;
+use warren_auth::Authenticated;
 use warren_budget::{Account, Candidate, Class};
 use warren_config::CertificateLogin;
-use warren_core::ConnectionId;
+use warren_model::ConnectionId;
+use warren_net::client_id::{ClientId, PodUid};
+use warren_net::tls::CertificateNames;
 use warren_replication::NodeId;
-
-use crate::authentication::Authenticated;
-use crate::network::client_id::{ClientId, PodUid};
-use crate::network::tls::CertificateNames;
 
 /// Details of a connection, available from when it is accepted until it closes.
 #[derive(Debug)]
@@ -24,7 +23,7 @@ pub struct ConnectionInfo {
     /// The node's address.
     pub local: SocketAddr,
     /// The follower that forwards this client, or `None` if it is connected directly.
-    pub(crate) via: Option<NodeId>,
+    pub via: Option<NodeId>,
     /// The time of acceptance, in milliseconds since the Unix epoch.
     pub connected_at_ms: u64,
     /// The result of the TLS handshake. `None` without TLS.
@@ -33,22 +32,22 @@ pub struct ConnectionInfo {
     /// client.
     pub inside: Option<Authenticated>,
     /// True if the node opened the connection to move messages between queues of its virtual host.
-    pub(crate) is_mover: bool,
+    pub is_mover: bool,
     /// The opened virtual host and the user. Set after the login.
-    pub(crate) opened: OnceLock<OpenedVhost>,
+    pub opened: OnceLock<OpenedVhost>,
     /// The client's pod. Set after a login with a token of a pod.
-    pub(crate) pod: OnceLock<PodUid>,
-    pub(crate) meter: Meter,
+    pub pod: OnceLock<PodUid>,
+    pub meter: Meter,
 }
 
 /// The virtual host, user and memory account of a connection that has logged in.
 #[derive(Debug)]
-pub(crate) struct OpenedVhost {
-    pub(crate) user: Arc<str>,
-    pub(crate) vhost: Arc<str>,
-    pub(crate) memory: Arc<Account>,
+pub struct OpenedVhost {
+    pub user: Arc<str>,
+    pub vhost: Arc<str>,
+    pub memory: Arc<Account>,
     /// Bytes of the account's charge that are reserved for TLS buffers.
-    pub(crate) tls_bytes: u64,
+    pub tls_bytes: u64,
 }
 
 /// The result of a TLS handshake.
@@ -61,12 +60,12 @@ pub struct TlsInfo {
     /// The names in the client certificate, if the client has sent one.
     pub(crate) certificate: Option<Arc<CertificateNames>>,
     /// The user that the certificate authenticates by EXTERNAL.
-    pub(crate) certified_user: Option<Arc<str>>,
+    pub certified_user: Option<Arc<str>>,
 }
 
 /// A connection's counters and status flags. Only its own task updates the traffic counters.
 #[derive(Debug, Default)]
-pub(crate) struct Meter {
+pub struct Meter {
     received_bytes: AtomicU64,
     received_count: AtomicU64,
     sent_bytes: AtomicU64,
@@ -79,7 +78,7 @@ pub(crate) struct Meter {
     /// The connection was told to close, because it uses too much memory.
     is_closing: AtomicBool,
     /// Why the node isn't reading from the client, as encoded by the read gate.
-    pub(crate) hold_reason: AtomicU8,
+    pub hold_reason: AtomicU8,
 }
 
 /// The values of a `Meter` at one time.
@@ -99,7 +98,7 @@ pub struct MeterReading {
 
 impl ConnectionInfo {
     /// Creates the information about a new connection from `peer` to `local`.
-    pub(crate) fn new(
+    pub fn new(
         id: ConnectionId,
         peer: SocketAddr,
         local: SocketAddr,
@@ -168,7 +167,7 @@ impl ConnectionInfo {
     }
 
     /// Returns the client's pod, or its address if the pod is unknown.
-    pub(crate) fn client(&self) -> ClientId {
+    pub fn client(&self) -> ClientId {
         match self.pod.get() {
             Some(pod) => ClientId::Pod(pod.clone()),
             None => ClientId::Address(self.peer.ip().to_canonical()),
@@ -177,7 +176,7 @@ impl ConnectionInfo {
 
     /// Returns false for in-process connections (shovels and management API requests), which may
     /// have the same address as a drained application.
-    pub(crate) fn can_be_drained(&self) -> bool {
+    pub fn can_be_drained(&self) -> bool {
         self.inside.is_none()
     }
 
@@ -204,16 +203,16 @@ impl Meter {
         self.has_deferred.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set_deferred(&self, has_deferred: bool) {
+    pub fn set_deferred(&self, has_deferred: bool) {
         self.has_deferred.store(has_deferred, Ordering::Relaxed);
     }
 
-    pub(crate) fn received(&self, bytes: usize) {
+    pub fn received(&self, bytes: usize) {
         add(&self.received_bytes, bytes as u64);
         add(&self.received_count, 1);
     }
 
-    pub(crate) fn sent(&self, bytes: usize) {
+    pub fn sent(&self, bytes: usize) {
         add(&self.sent_bytes, bytes as u64);
         add(&self.sent_count, 1);
         self.unread_checks.store(0, Ordering::Relaxed);
@@ -226,11 +225,11 @@ impl Meter {
     }
 
     /// Returns the number of checks since the client has last read.
-    pub(crate) fn unread_checks(&self) -> u32 {
+    pub fn unread_checks(&self) -> u32 {
         self.unread_checks.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn leaves(&self, unsent_bytes: usize) {
+    pub fn leaves(&self, unsent_bytes: usize) {
         self.unsent_bytes
             .store(unsent_bytes as u64, Ordering::Relaxed);
     }
@@ -243,7 +242,7 @@ impl Meter {
         self.is_closing.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn read(&self) -> MeterReading {
+    pub fn read(&self) -> MeterReading {
         MeterReading {
             received_bytes: load(&self.received_bytes),
             received_count: load(&self.received_count),
@@ -265,7 +264,7 @@ fn add(count: &AtomicU64, more: u64) {
 impl TlsInfo {
     /// Extracts the result of a TLS handshake, or returns `None` if it is incomplete. `login_from`
     /// selects the certificate field that holds the user name, if certificate login is enabled.
-    pub(crate) fn of(
+    pub fn of(
         connection: &rustls::CommonState,
         login_from: Option<CertificateLogin>,
     ) -> Option<Self> {

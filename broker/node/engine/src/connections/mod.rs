@@ -2,7 +2,7 @@
 
 mod commands;
 pub mod info;
-pub(crate) mod output_memory;
+pub mod output_memory;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -13,25 +13,25 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::Instant;
 use tracing::warn;
 use warren_budget::{Budget, Charge, Class};
-use warren_core::queue::Event;
-use warren_core::session::{DirectReply, ReplyAddress};
-use warren_core::topology::OpenConnections;
-use warren_core::{ConnectionId, Exception, ShardId};
+use warren_model::{ConnectionId, Exception, ShardId};
+use warren_net::client_id::ClientId;
+use warren_queue::Event;
 use warren_replication::NodeId;
+use warren_resources::throttling::rate_limiter::ByteRateLimiter;
+use warren_session::{DirectReply, ReplyAddress};
+use warren_topology::OpenConnections;
 
 use crate::connections::info::ConnectionInfo;
 use crate::connections::output_memory::OutputMemory;
 use crate::limits::UNSENT_BYTES_MIN;
-use crate::network::client_id::ClientId;
-use crate::throttling::rate_limiter::ByteRateLimiter;
 
 pub use commands::ConnectionCommand;
-pub(crate) use commands::{CommandQueue, DeletedOwners, UnreadOutput};
+pub use commands::{CommandQueue, DeletedOwners, UnreadOutput};
 
 /// A message for a connection's task, which receives it only once the client has read enough of its
 /// earlier output.
 #[derive(Debug)]
-pub(crate) enum ConnectionMessage {
+pub enum ConnectionMessage {
     /// Events of one shard, in order.
     Events {
         shard: ShardId,
@@ -48,7 +48,7 @@ pub(crate) enum ConnectionMessage {
 ///
 /// The channels are unbounded because their contents are bounded elsewhere: deliveries by prefetch
 /// windows, confirms by the limit on unconfirmed publishes, answers by allowing one request at a
-/// time (see `warren_core::limits`), and direct replies by the output budget.
+/// time (see `crate::limits`), and direct replies by the output budget.
 #[derive(Debug, Default)]
 pub struct Connections {
     live: RwLock<HashMap<ConnectionId, ConnectionEntry>>,
@@ -56,7 +56,7 @@ pub struct Connections {
     reply_addresses: RwLock<HashMap<ConnectionId, Vec<ReplyAddress>>>,
     opened: Mutex<OpenCounts>,
     /// Limits the output that clients have not read.
-    pub(crate) output_memory: OutputMemory,
+    pub output_memory: OutputMemory,
     /// The per-user rate limit on incoming bytes.
     user_bytes_per_second: Option<u64>,
 }
@@ -73,14 +73,14 @@ struct OpenCounts {
 
 /// A connection that has opened a virtual host. It counts against the limits until this value is dropped.
 #[derive(Debug)]
-pub(crate) struct OpenConnection {
+pub struct OpenConnection {
     connections: Arc<Connections>,
     user: Arc<str>,
     /// The virtual host against whose limit it counts.
     vhost: Option<Arc<str>>,
     channels: usize,
     /// The user's rate limiter for received bytes.
-    pub(crate) rate: Option<Arc<ByteRateLimiter>>,
+    pub rate: Option<Arc<ByteRateLimiter>>,
 }
 
 /// The sending halves of a connection's channels.
@@ -107,15 +107,15 @@ impl ConnectionEntry {
 
 /// The receiving halves of a connection's channels.
 #[derive(Debug)]
-pub(crate) struct ConnectionInbox {
-    pub(crate) messages: UnboundedReceiver<ConnectionMessage>,
-    pub(crate) commands: Arc<CommandQueue>,
-    pub(crate) waiting: ReplyBudget,
+pub struct ConnectionInbox {
+    pub messages: UnboundedReceiver<ConnectionMessage>,
+    pub commands: Arc<CommandQueue>,
+    pub waiting: ReplyBudget,
 }
 
 /// Size in bytes of the direct replies that a connection has not handled yet.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ReplyBudget(Arc<AtomicUsize>);
+pub struct ReplyBudget(Arc<AtomicUsize>);
 
 impl ReplyBudget {
     /// Counts a reply if the pending ones total less than `limit` bytes, so the last one may
@@ -129,7 +129,7 @@ impl ReplyBudget {
     }
 
     /// Removes a reply that the connection has handled.
-    pub(crate) fn remove(&self, reply: &DirectReply) {
+    pub fn remove(&self, reply: &DirectReply) {
         self.0.fetch_sub(reply_size(reply), Ordering::Relaxed);
     }
 }
@@ -160,7 +160,7 @@ fn delivery_size(events: &[Event]) -> u64 {
 
 impl Connections {
     /// Creates the registry. `user_bytes_per_second` limits the bytes that each user may send.
-    pub(crate) fn new(budget: Arc<Budget>, user_bytes_per_second: Option<u64>) -> Self {
+    pub fn new(budget: Arc<Budget>, user_bytes_per_second: Option<u64>) -> Self {
         Self {
             output_memory: OutputMemory(budget),
             user_bytes_per_second,
@@ -174,7 +174,7 @@ impl Connections {
     }
 
     /// Registers a connection. `facts`: `None` for a task of the node itself.
-    pub(crate) fn insert(
+    pub fn insert(
         &self,
         connection: ConnectionId,
         facts: Option<Arc<ConnectionInfo>>,
@@ -201,7 +201,7 @@ impl Connections {
         self.live.read().contains_key(&connection)
     }
 
-    pub(crate) fn remove(&self, connection: ConnectionId) {
+    pub fn remove(&self, connection: ConnectionId) {
         self.live.write().remove(&connection);
         if self.reply_addresses.read().contains_key(&connection) {
             self.reply_addresses.write().remove(&connection);
@@ -267,7 +267,7 @@ impl Connections {
     }
 
     /// Drops forwarded connections whose follower isn't in `followers`.
-    pub(crate) fn retain_forwarded(&self, followers: &[NodeId]) {
+    pub fn retain_forwarded(&self, followers: &[NodeId]) {
         let live = self.live.read();
         for entry in live.values() {
             let via = entry.facts.as_ref().and_then(|facts| facts.via);
@@ -307,7 +307,7 @@ impl Connections {
 
     /// Sends a direct reply. The reply is dropped if the connection has closed or has too many
     /// replies waiting. As in RabbitMQ, replies arrive at most once.
-    pub(crate) fn send_reply(&self, reply: DirectReply) {
+    pub fn send_reply(&self, reply: DirectReply) {
         let live = self.live.read();
         let Some(entry) = live.get(&reply.address.connection) else {
             return;
@@ -329,7 +329,7 @@ impl Connections {
     }
 
     /// Registers an address for direct replies, or removes it if `waits` is false.
-    pub(crate) fn set_reply_address(&self, address: ReplyAddress, waits: bool) {
+    pub fn set_reply_address(&self, address: ReplyAddress, waits: bool) {
         let mut all = self.reply_addresses.write();
         let addresses = all.entry(address.connection).or_default();
         addresses.retain(|other| *other != address);
@@ -343,7 +343,7 @@ impl Connections {
     ///
     /// # Errors
     /// Returns the error from `check`.
-    pub(crate) fn open(
+    pub fn open(
         connections: &Arc<Self>,
         user: &str,
         vhost: Option<&str>,
@@ -382,7 +382,7 @@ impl Connections {
     }
 
     /// Returns whether a connection consumes direct replies at this address.
-    pub(crate) fn accepts_replies(&self, address: &ReplyAddress) -> bool {
+    pub fn accepts_replies(&self, address: &ReplyAddress) -> bool {
         let all = self.reply_addresses.read();
         all.get(&address.connection)
             .is_some_and(|addresses| addresses.contains(address))
@@ -395,7 +395,7 @@ impl OpenConnection {
     ///
     /// # Errors
     /// The error of `check`.
-    pub(crate) fn open_channel(
+    pub fn open_channel(
         &mut self,
         own: usize,
         check: &mut dyn FnMut(usize) -> Result<(), Exception>,
@@ -414,7 +414,7 @@ impl OpenConnection {
     }
 
     /// Updates the number of channels after some have closed.
-    pub(crate) fn keep_channels(&mut self, channels: usize) {
+    pub fn keep_channels(&mut self, channels: usize) {
         if channels != self.channels {
             self.connections
                 .counts()

@@ -11,16 +11,15 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use warren_budget::{Budget, Candidate, Class, Usage, select_victims};
-use warren_core::ConnectionId;
+use warren_model::ConnectionId;
+use warren_net::limits::UNREAD_CHECKS;
+#[cfg(doc)]
+use warren_net::limits::UNREAD_INTERVAL;
+use warren_resources::alarms::AlarmSet;
 
-use crate::alarms::AlarmSet;
 use crate::connections::info::ConnectionInfo;
 use crate::connections::{ConnectionCommand, Connections, UnreadOutput};
-#[cfg(doc)]
-use crate::limits::UNREAD_INTERVAL;
-use crate::limits::{
-    FULL_READ_BYTES, MEMORY_PER_BUSY_CONSUMER, UNREAD_CHECKS, UNSENT_BYTES, UNSENT_BYTES_MIN,
-};
+use crate::limits::{FULL_READ_BYTES, MEMORY_PER_BUSY_CONSUMER, UNSENT_BYTES, UNSENT_BYTES_MIN};
 
 /// Returns how much of the output budget buffers and large messages may use. The other half is kept
 /// for small deliveries, so that slow clients can't stall all consumers.
@@ -29,7 +28,7 @@ pub(crate) fn soft_limit(usage: Usage) -> u64 {
 }
 
 /// Returns how many checks a client may go without reading before it counts as stalled.
-pub(crate) fn allowed_unread_checks(alarms: AlarmSet) -> u32 {
+pub fn allowed_unread_checks(alarms: AlarmSet) -> u32 {
     if alarms.is_hard_stop() {
         1
     } else {
@@ -39,7 +38,7 @@ pub(crate) fn allowed_unread_checks(alarms: AlarmSet) -> u32 {
 
 /// Enforces the memory budget for [`Class::Output`].
 #[derive(Debug, Default)]
-pub(crate) struct OutputMemory(pub(super) Arc<Budget>);
+pub struct OutputMemory(pub(super) Arc<Budget>);
 
 impl OutputMemory {
     fn usage(&self) -> Usage {
@@ -53,31 +52,31 @@ impl OutputMemory {
     }
 
     /// Returns whether output uses more than half of the soft limit.
-    pub(crate) fn is_half_full(&self) -> bool {
+    pub fn is_half_full(&self) -> bool {
         let usage = self.usage();
         usage.charged > soft_limit(usage) / 2
     }
 
     /// Returns whether output is so far above the soft limit that replies have to be held back too.
-    pub(crate) fn is_exceeded(&self) -> bool {
+    pub fn is_exceeded(&self) -> bool {
         let usage = self.usage();
         usage.charged > soft_limit(usage) / 4 * 5
     }
 
     /// Returns whether a connection with `unsent` bytes may add output.
-    pub(crate) fn accepts(&self, unsent: usize) -> bool {
+    pub fn accepts(&self, unsent: usize) -> bool {
         unsent < UNSENT_BYTES_MIN || unsent < UNSENT_BYTES && (unsent as u64) < self.room() / 8
     }
 
     /// Returns whether the node may read from a connection with `unsent` bytes, whose requests would
     /// add replies.
-    pub(crate) fn accepts_requests(&self, unsent: usize) -> bool {
+    pub fn accepts_requests(&self, unsent: usize) -> bool {
         unsent == 0 || self.accepts(unsent) && !self.is_exceeded()
     }
 
     /// Returns the maximum size of one read from a client with `input` bytes of incomplete input. Small
     /// reads limit the replies that the client can leave unread.
-    pub(crate) fn read_bytes(&self, input: u64) -> usize {
+    pub fn read_bytes(&self, input: u64) -> usize {
         if !self.is_exceeded() {
             return usize::MAX;
         }
@@ -86,7 +85,7 @@ impl OutputMemory {
     }
 
     /// Asks connections to give up output that isn't moving. Call this once per [`UNREAD_INTERVAL`].
-    pub(crate) fn reclaim(&self, connections: &Connections, alarms: AlarmSet) {
+    pub fn reclaim(&self, connections: &Connections, alarms: AlarmSet) {
         // Above half of the soft limit, large messages may be waiting for memory.
         let is_half_full = self.is_half_full();
         let mut all = connections.all();
@@ -146,11 +145,11 @@ mod tests {
     use std::task::{Context, Poll, Waker};
 
     use warren_budget::{Charge, MemoryLevel};
+    use warren_resources::alarms::Alarms;
+    use warren_telemetry::metrics::Metrics;
 
     use super::*;
-    use crate::alarms::Alarms;
     use crate::connections::ConnectionInbox;
-    use crate::observability::metrics::Metrics;
 
     const MIB: u64 = 1 << 20;
 

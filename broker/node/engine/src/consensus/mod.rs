@@ -17,10 +17,10 @@ use warren_replication::{
     Damage, Event, LogTerms, Member, MemberFile, Output, Progress, Proof, SharedMember, Start,
     Timeouts, View,
 };
+use warren_resources::clock::boot_time::now;
+use warren_resources::clock::lease::Lease;
 use warren_storage::{Kind, LogEnd};
 
-use crate::clock::boot_time::now;
-use crate::clock::lease::Lease;
 use crate::mailbox::signal::ShardSignal;
 
 /// Shared handle to this node's [`Member`] state machine.
@@ -51,7 +51,7 @@ struct Shared {
 impl Consensus {
     /// Starts consensus from the member file's contents and the log's terms. `settings` is the `[cluster]` section, and `damage`
     /// is set if the log failed to open.
-    pub(crate) fn new(
+    pub fn new(
         content: MemberFile,
         log: LogTerms,
         settings: Option<&ClusterConfig>,
@@ -97,27 +97,27 @@ impl Consensus {
     }
 
     /// Subscribes to leadership changes.
-    pub(crate) fn view(&self) -> watch::Receiver<View> {
+    pub fn view(&self) -> watch::Receiver<View> {
         self.0.view.subscribe()
     }
 
     /// Subscribes to new records and checkpoints.
-    pub(crate) fn progress(&self) -> watch::Receiver<Progress> {
+    pub fn progress(&self) -> watch::Receiver<Progress> {
         self.0.progress.subscribe()
     }
 
     /// Returns the next action for the driver to perform. See [`Member::next_output`].
-    pub(crate) fn next_output(&self) -> Option<Output> {
+    pub fn next_output(&self) -> Option<Output> {
         self.step_quietly(Member::next_output)
     }
 
     /// Returns the next event to log.
-    pub(crate) fn next_event(&self) -> Option<Event> {
+    pub fn next_event(&self) -> Option<Event> {
         self.0.member.lock().next_event()
     }
 
     /// Waits until there may be new outputs, or until the next timer fires.
-    pub(crate) async fn wait(&self) {
+    pub async fn wait(&self) {
         let changed = self.0.changed.notified();
         let Some(next) = self.read(Member::next_tick) else {
             return changed.await;

@@ -16,13 +16,13 @@ const VARIABLE: &str = "_WARREN_PROOF";
 static SOURCE: OnceLock<ProofSource> = OnceLock::new();
 
 /// Returns the random id of this run, which changes on every start and re-exec.
-pub(crate) fn process() -> ProcessId {
+pub fn process() -> ProcessId {
     static PROCESS: LazyLock<ProcessId> = LazyLock::new(|| ProcessId(random() as u64));
     *PROCESS
 }
 
 /// Registers the node whose proof is passed on at re-exec.
-pub(crate) fn offer(consensus: &Consensus) {
+pub fn offer(consensus: &Consensus) {
     // A process runs one node.
     let _ = SOURCE.set(consensus.proof_source());
 }

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use warren_core::QueueId;
-use warren_core::queue::Flushed;
-use warren_core::topology::QueueRecord;
+use warren_model::QueueId;
+use warren_queue::Flushed;
+use warren_topology::QueueRecord;
 
 use crate::mailbox::inbox::{InboxSender, ShardMessage, ShardStopped};
 
@@ -14,7 +14,7 @@ use crate::mailbox::inbox::{InboxSender, ShardMessage, ShardStopped};
 /// inbox.
 ///
 /// `shards` is indexed by shard number, with the metadata shard first.
-pub(crate) async fn sending_queues(shards: &[InboxSender]) -> Result<Vec<QueueId>, ShardStopped> {
+pub async fn sending_queues(shards: &[InboxSender]) -> Result<Vec<QueueId>, ShardStopped> {
     let mut answers = Vec::with_capacity(shards.len());
     for shard in shards.iter().skip(1) {
         let (reply, answer) = oneshot::channel();
@@ -30,7 +30,7 @@ pub(crate) async fn sending_queues(shards: &[InboxSender]) -> Result<Vec<QueueId
 
 /// Waits until the current dead letters of `queues` have reached their target queues. Returns the
 /// queues whose dead letters stalled or took longer than `timeout`.
-pub(crate) async fn flush(
+pub async fn flush(
     shards: &[InboxSender],
     queues: &[Arc<QueueRecord>],
     timeout: Option<Duration>,

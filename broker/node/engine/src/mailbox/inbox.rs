@@ -8,8 +8,8 @@
 use std::sync::Arc;
 
 use tokio::sync::{Semaphore, TryAcquireError, mpsc, oneshot};
-use warren_core::QueueId;
-use warren_core::queue::{Flushed, ShardInput};
+use warren_model::QueueId;
+use warren_queue::{Flushed, ShardInput};
 
 use crate::mailbox::outrun_queues::OutrunQueues;
 
@@ -18,7 +18,7 @@ const UNIT: usize = 1 << 10;
 
 /// A message to a shard's inbox.
 #[derive(Debug)]
-pub(crate) enum ShardMessage {
+pub enum ShardMessage {
     /// Inputs, in order.
     Inputs(Vec<ShardInput>),
     /// Reply when the log contains all earlier inputs.
@@ -36,22 +36,22 @@ pub(crate) enum ShardMessage {
 /// The error if the shard has stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the shard has stopped")]
-pub(crate) struct ShardStopped;
+pub struct ShardStopped;
 
 /// The sending end of an inbox. Clones share its space.
 #[derive(Debug, Clone)]
-pub(crate) struct InboxSender {
+pub struct InboxSender {
     messages: mpsc::UnboundedSender<(usize, ShardMessage)>,
     space: Arc<Semaphore>,
     /// Size of the inbox in units.
     units: usize,
     /// The shard's queues that are applying backpressure to publishers.
-    pub(crate) outrun: Arc<OutrunQueues>,
+    pub outrun: Arc<OutrunQueues>,
 }
 
 /// The receiving end of an inbox.
 #[derive(Debug)]
-pub(crate) struct Inbox {
+pub struct Inbox {
     messages: mpsc::UnboundedReceiver<(usize, ShardMessage)>,
     space: Arc<Semaphore>,
     /// See [`InboxSender::outrun`].
@@ -61,7 +61,7 @@ pub(crate) struct Inbox {
 }
 
 /// Creates an empty inbox with space for `bytes` bytes.
-pub(crate) fn inbox(bytes: usize) -> (InboxSender, Inbox) {
+pub fn inbox(bytes: usize) -> (InboxSender, Inbox) {
     let (sender, receiver) = mpsc::unbounded_channel();
     let units = bytes / UNIT;
     let space = Arc::new(Semaphore::new(units));
@@ -87,7 +87,7 @@ impl InboxSender {
     ///
     /// # Errors
     /// The shard stops before it receives the message.
-    pub(crate) async fn send(&self, message: ShardMessage) -> Result<(), ShardStopped> {
+    pub async fn send(&self, message: ShardMessage) -> Result<(), ShardStopped> {
         let units = units(&message).min(self.units);
         // The size of the inbox in units fits into 32 bits.
         let permits = u32::try_from(units).unwrap_or(u32::MAX);
@@ -159,7 +159,7 @@ fn input_size(input: &ShardInput) -> usize {
 mod tests {
     use bytes::Bytes;
     use futures::FutureExt;
-    use warren_core::queue::PublishBatch;
+    use warren_queue::PublishBatch;
 
     use super::*;
 

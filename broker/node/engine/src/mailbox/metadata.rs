@@ -3,9 +3,9 @@
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tracing::Span;
-use warren_core::queue::Deleted;
-use warren_core::session::{MetadataAnswer, MetadataRequest};
-use warren_core::{Exception, QueueId};
+use warren_model::{Exception, QueueId};
+use warren_queue::Deleted;
+use warren_session::{MetadataAnswer, MetadataRequest};
 
 #[cfg(doc)]
 use crate::limits::METADATA_REQUESTS_AT_ONCE;
@@ -76,7 +76,7 @@ impl MetadataHandle {
 
 /// Receives the results of queue deletions from the shards.
 #[derive(Debug, Clone)]
-pub(crate) struct Deletions(mpsc::UnboundedSender<(u64, Deleted)>);
+pub struct Deletions(mpsc::UnboundedSender<(u64, Deleted)>);
 
 impl Deletions {
     pub(crate) fn answer(&self, request: u64, deleted: Deleted) {
@@ -86,12 +86,12 @@ impl Deletions {
 
 /// The receiving halves of the metadata task's channels. They are created before the shards, which
 /// need the sending halves.
-pub(crate) struct MetadataInbox {
+pub struct MetadataInbox {
     pub(crate) messages: mpsc::UnboundedReceiver<Message>,
     pub(crate) deleted: mpsc::UnboundedReceiver<(u64, Deleted)>,
 }
 
-pub(crate) fn mailbox() -> (MetadataHandle, Deletions, MetadataInbox) {
+pub fn mailbox() -> (MetadataHandle, Deletions, MetadataInbox) {
     let (sender, messages) = mpsc::unbounded_channel();
     let (answers, deleted) = mpsc::unbounded_channel();
     (

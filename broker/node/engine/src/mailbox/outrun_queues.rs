@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use warren_core::QueueId;
-use warren_core::queue::ShardInput;
+use warren_model::QueueId;
+use warren_queue::ShardInput;
 
-/// A shard's most recent [`outrun_queues`](warren_core::queue::Shard::outrun_queues).
+/// A shard's most recent [`outrun_queues`](warren_queue::Shard::outrun_queues).
 #[derive(Debug, Default)]
-pub(crate) struct OutrunQueues {
+pub struct OutrunQueues {
     queues: Mutex<BTreeSet<QueueId>>,
     /// False if `queues` is empty, which is the usual case.
     exist: AtomicBool,
@@ -28,13 +28,13 @@ impl OutrunQueues {
         }
     }
 
-    pub(crate) fn contains(&self, queue: QueueId) -> bool {
+    pub fn contains(&self, queue: QueueId) -> bool {
         self.exist() && self.queues.lock().contains(&queue)
     }
 
     /// Returns the first queue under backpressure that `inputs` publish to, and the batch's message
     /// count. Only the first message of each batch is checked.
-    pub(crate) fn find(&self, inputs: &[ShardInput]) -> Option<(QueueId, u32)> {
+    pub fn find(&self, inputs: &[ShardInput]) -> Option<(QueueId, u32)> {
         if !self.exist() {
             return None;
         }
@@ -58,8 +58,8 @@ impl OutrunQueues {
 
 #[cfg(test)]
 mod tests {
-    use warren_core::command::{Attributes, PublishHead};
-    use warren_core::queue::PublishBatch;
+    use warren_model::command::{Attributes, PublishHead};
+    use warren_queue::PublishBatch;
 
     use super::*;
 

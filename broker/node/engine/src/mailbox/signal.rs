@@ -7,19 +7,19 @@ use bytes::Bytes;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use warren_budget::Charge;
-use warren_core::command::Moves;
-use warren_core::queue::{
+use warren_model::command::Moves;
+use warren_model::{ConnectionId, Location, QueueId, ShardId};
+use warren_queue::{
     Delivery, DrainScope, PeekRange, QueueFilter, QueueSample, QueueStatistics, Shard,
     ShardSummary, Snapshot,
 };
-use warren_core::{ConnectionId, Location, QueueId, ShardId};
 use warren_replication::RecordId;
 use warren_storage::AppendedRecord;
 
 /// A message that bypasses a shard's inbox, which the shard may not be reading. It is either a
 /// result from the message log or a request that must not wait.
 #[derive(Debug)]
-pub(crate) enum ShardSignal {
+pub enum ShardSignal {
     /// One of the shard's entries, or a compaction record, was committed.
     Committed(AppendedRecord),
     /// The message log is accepting entries again after refusing one.
@@ -56,7 +56,7 @@ pub(crate) enum ShardSignal {
 
 /// A shard's part of a checkpoint.
 #[derive(Debug)]
-pub(crate) struct Contribution {
+pub struct Contribution {
     pub(crate) shard: ShardId,
     /// The shard's last record in `state`.
     pub(crate) last: RecordId,
@@ -74,26 +74,26 @@ pub(crate) enum ShardState {
 
 /// The totals of a shard.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ShardReport {
-    pub(crate) shard: ShardId,
+pub struct ShardReport {
+    pub shard: ShardId,
     pub(crate) summary: ShardSummary,
-    pub(crate) raft: RaftReport,
+    pub raft: RaftReport,
 }
 
 /// Progress of a shard's records in the log.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct RaftReport {
+pub struct RaftReport {
     /// The last committed record of the shard.
-    pub(crate) committed: RecordId,
+    pub committed: RecordId,
     /// Index of the last record in a checkpoint.
-    pub(crate) snapshot: u64,
+    pub snapshot: u64,
     /// The time from proposal to commit of the last entry.
-    pub(crate) commit_latency: Duration,
+    pub commit_latency: Duration,
 }
 
 /// A compaction record in flight. It completes when the last shard drops it.
 #[derive(Debug)]
-pub(crate) struct Compaction {
+pub struct Compaction {
     moves: Moves,
     /// The location of the record after its commit.
     at: OnceLock<Location>,

@@ -17,7 +17,7 @@ impl Stopping {
         *self.0.borrow()
     }
 
-    pub(crate) fn set(&self) {
+    pub fn set(&self) {
         self.0.send_replace(true);
     }
 }

@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use tokio::task::JoinSet;
 use warren_amqp::ReplyCode;
-use warren_core::session::MetadataRequest;
-use warren_core::topology::{Action, Change, QueueRecord, Topology};
-use warren_core::{ConnectionId, Exception, QueueId};
+use warren_model::{ConnectionId, Exception, QueueId};
+use warren_session::MetadataRequest;
+use warren_topology::{Action, Change, QueueRecord, Topology};
 
 use super::Stopped;
 use crate::limits::{FLUSH_TIMEOUT, FLUSHES_OF_VHOST};
@@ -23,7 +23,7 @@ use crate::mailbox::metadata::{Message, PendingRequest};
 
 /// The requests that wait.
 #[derive(Default)]
-pub(crate) struct DeferredRequests {
+pub struct DeferredRequests {
     tasks: JoinSet<Result<Deferred, ShardStopped>>,
     /// The number of queues that these tasks flush, by virtual host.
     flushes: BTreeMap<Arc<str>, usize>,
@@ -263,10 +263,10 @@ fn too_many_flushes(vhost: &str) -> Exception {
 mod tests {
     use bytes::Bytes;
     use tokio::sync::oneshot;
-    use warren_core::ShardId;
-    use warren_core::limits::TopologyLimits;
-    use warren_core::queue::Flushed;
-    use warren_core::topology::{Administration, Bind, Identity, Request};
+    use warren_model::ShardId;
+    use warren_queue::Flushed;
+    use warren_topology::limits::TopologyLimits;
+    use warren_topology::{Administration, Bind, Identity, Request};
 
     use super::*;
     use crate::limits::SHARDS;

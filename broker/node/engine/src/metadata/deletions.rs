@@ -7,17 +7,17 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 use warren_amqp::ReplyCode;
-use warren_core::limits::QUEUES_DELETED_AT_ONCE;
-use warren_core::session::MetadataRequest;
-use warren_core::topology::{Action, Administration, Request, Topology};
-use warren_core::{Exception, QueueId};
+use warren_model::{Exception, QueueId};
+use warren_session::MetadataRequest;
+use warren_topology::limits::QUEUES_DELETED_AT_ONCE;
+use warren_topology::{Action, Administration, Request, Topology};
 
 use crate::limits::METADATA_REQUESTS_AT_ONCE;
 use crate::mailbox::metadata::{Message, PendingRequest};
 
 /// Deletions that later steps continue.
 #[derive(Default)]
-pub(crate) struct PendingDeletions {
+pub struct PendingDeletions {
     /// Expired queues, and auto-delete queues without consumers.
     unused: BTreeSet<QueueId>,
     /// Requests that delete a virtual host, or the exclusive queues of a connection.
@@ -118,8 +118,8 @@ fn deletes_vhost(request: &Request) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use warren_core::ConnectionId;
-    use warren_core::topology::Identity;
+    use warren_model::ConnectionId;
+    use warren_topology::Identity;
 
     use super::*;
     use crate::mailbox::metadata::mailbox;

@@ -17,16 +17,18 @@ use tracing::{Span, info};
 use warren_amqp::ReplyCode;
 use warren_budget::SMALL_OWNER_BYTES;
 use warren_config::LimitsConfig;
-use warren_core::limits::QUEUES_DELETED_AT_ONCE;
-use warren_core::queue::{DeleteConditions, DeleteError, Deleted, ShardInput, ShardSummary};
-use warren_core::session::{MetadataAnswer, MetadataRequest};
-use warren_core::topology::{
+use warren_model::{Exception, QueueId, ShardId};
+use warren_queue::{DeleteConditions, DeleteError, Deleted, ShardInput, ShardSummary};
+use warren_resources::alarms::Alarms;
+use warren_session::{MetadataAnswer, MetadataRequest};
+use warren_telemetry::audit_log::PendingChange;
+use warren_telemetry::metrics::{Metrics, Traffic};
+use warren_topology::limits::QUEUES_DELETED_AT_ONCE;
+use warren_topology::{
     Action, Administration, AdministrationChange, Change, Identity, Outcome, Prepared, QueueRecord,
     Request, Topology,
 };
-use warren_core::{Exception, QueueId, ShardId};
 
-use crate::alarms::Alarms;
 use crate::connections::{Connections, DeletedOwners};
 use crate::limits::{FLUSH_ROUNDS, METADATA_REQUESTS_AT_ONCE, SHARDS};
 use crate::mailbox::dead_letter_flush::sending_queues;
@@ -35,8 +37,6 @@ use crate::mailbox::metadata::{Message, MetadataInbox, MetadataResult, PendingRe
 use crate::mailbox::signal::{Contribution, RaftReport, ShardReport, ShardSignal, ShardState};
 use crate::node_log::log::CheckpointTrigger;
 use crate::node_log::recovery::{create, topology_limits};
-use crate::observability::audit_log::PendingChange;
-use crate::observability::metrics::{Metrics, Traffic};
 use crate::overload::vhost_quotas::VhostQuotas;
 use crate::shard;
 use crate::shard::entries::{Entries, WaitingEntry};
@@ -46,43 +46,43 @@ mod deferred;
 mod deletions;
 mod reconfiguration;
 
-pub(crate) use deferred::DeferredRequests;
+pub use deferred::DeferredRequests;
 use deferred::would_drop_dead_letters;
-pub(crate) use deletions::PendingDeletions;
+pub use deletions::PendingDeletions;
 use reconfiguration::{Answers, Reconfiguration};
 
 /// The state of the metadata task.
-pub(crate) struct MetadataTask {
-    pub(crate) mailbox: MetadataInbox,
+pub struct MetadataTask {
+    pub mailbox: MetadataInbox,
     /// The topology with all requested changes.
-    pub(crate) working: Topology,
+    pub working: Topology,
     /// The topology with all committed changes.
-    pub(crate) committed: Topology,
+    pub committed: Topology,
     /// The topology that other tasks read. A queue exists in its shard before it appears here.
-    pub(crate) published: Arc<ArcSwap<Topology>>,
-    pub(crate) connections: Arc<Connections>,
-    pub(crate) entries: Entries,
-    pub(crate) signals: mpsc::UnboundedReceiver<ShardSignal>,
+    pub published: Arc<ArcSwap<Topology>>,
+    pub connections: Arc<Connections>,
+    pub entries: Entries,
+    pub signals: mpsc::UnboundedReceiver<ShardSignal>,
     /// The shards' inboxes by shard number. The first one belongs to the metadata, which does not
     /// use it.
-    pub(crate) shards: Arc<[InboxSender]>,
-    pub(crate) last_delete: u64,
-    pub(crate) metrics: Metrics,
-    pub(crate) alarms: Arc<Alarms>,
-    pub(crate) limits: LimitsConfig,
+    pub shards: Arc<[InboxSender]>,
+    pub last_delete: u64,
+    pub metrics: Metrics,
+    pub alarms: Arc<Alarms>,
+    pub limits: LimitsConfig,
     /// Changes of policies whose queues do not have all new settings yet.
-    pub(crate) reconfigurations: VecDeque<Reconfiguration>,
-    pub(crate) pending_deletions: PendingDeletions,
-    pub(crate) deferred: DeferredRequests,
+    pub reconfigurations: VecDeque<Reconfiguration>,
+    pub pending_deletions: PendingDeletions,
+    pub deferred: DeferredRequests,
     /// Unused and exclusive queues that stay only for their dead letters. Clients know that these queues have ended, so
     /// `published` has no route to them.
-    pub(crate) closed_queues: BTreeSet<QueueId>,
-    pub(crate) checkpoint: CheckpointTrigger,
+    pub closed_queues: BTreeSet<QueueId>,
+    pub checkpoint: CheckpointTrigger,
     /// Changes whenever the topology may have other shovels, another migration or other global parameters.
-    pub(crate) shovel_changes: watch::Sender<()>,
-    pub(crate) quotas: Arc<VhostQuotas>,
+    pub shovel_changes: watch::Sender<()>,
+    pub quotas: Arc<VhostQuotas>,
     /// Has the tasks that watch the topology.
-    pub(crate) statistics: Arc<Statistics>,
+    pub statistics: Arc<Statistics>,
 }
 
 /// The results of a batch of requests.
@@ -126,7 +126,7 @@ struct Stopped;
 
 impl MetadataTask {
     /// Runs until the node stops.
-    pub(crate) async fn run(mut self) {
+    pub async fn run(mut self) {
         let mut messages = Vec::new();
         while self.handle_next(&mut messages).await.is_ok() {}
         info!("the node is stopping; stopping the metadata task");

@@ -7,8 +7,8 @@ use std::vec::IntoIter;
 
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use warren_core::QueueId;
-use warren_core::topology::Topology;
+use warren_model::QueueId;
+use warren_topology::Topology;
 
 use super::{MetadataTask, Stopped};
 use crate::limits::RECONFIGURATION_STEP;
@@ -18,7 +18,7 @@ use crate::mailbox::metadata::MetadataResult;
 pub(super) type Answers = Vec<(oneshot::Sender<MetadataResult>, MetadataResult)>;
 
 /// Queues that may have new settings.
-pub(crate) struct Reconfiguration {
+pub struct Reconfiguration {
     /// The topology with the earlier policies.
     before: Topology,
     queues: IntoIter<QueueId>,

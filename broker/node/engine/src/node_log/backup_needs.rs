@@ -26,7 +26,7 @@ pub struct BackupNeeds {
 impl BackupNeeds {
     /// Starts by retaining everything if a backup is configured, because the first checkpoint can happen before the backup knows
     /// where to resume.
-    pub(crate) fn new(has_backup: bool) -> Self {
+    pub fn new(has_backup: bool) -> Self {
         let kept = if has_backup { Kept::All } else { Kept::None };
         Self {
             kept: Arc::new(Mutex::new(kept)),

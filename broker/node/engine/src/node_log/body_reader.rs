@@ -10,8 +10,9 @@ use tokio::sync::mpsc::WeakUnboundedSender;
 use tokio::task::block_in_place;
 use tracing::error;
 use warren_budget::Budget;
-use warren_core::{BodyReader, Location, MemoryPurpose, Message, Place, QueueId};
+use warren_model::{Location, Message, Place, QueueId};
 use warren_platform::logging;
+use warren_queue::{BodyReader, MemoryPurpose};
 use warren_storage::{FileDisk, LogPoint, LogReader, ReadError, StampedRange};
 
 use crate::limits::{READ_AHEAD_BYTES, READ_AHEAD_GAP, READ_AHEADS, SHARED_READS_SHARE};
@@ -55,7 +56,7 @@ impl SyncedEnd {
 ///
 /// A slice pins its whole buffer until the message is sent. Every client that stops reading could pin a different one, so the
 /// number of shared buffers is limited across all shards.
-pub(crate) struct LogBodyReader {
+pub struct LogBodyReader {
     reader: LogReader<FileDisk>,
     repair: LogRepair,
     synced: SyncedEnd,

@@ -19,34 +19,34 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, UnboundedSender};
 use tokio::time::sleep;
 use tracing::{debug, error, warn};
-use warren_core::command::PendingLinks;
-use warren_core::queue::{Snapshot, live_bytes};
+use warren_model::command::PendingLinks;
 use warren_platform::{blocking, logging};
+use warren_queue::{Snapshot, live_bytes};
 use warren_replication::{Member, SharedMember};
+use warren_resources::alarms::disk::DiskMonitor;
 use warren_storage::{CheckpointPlan, FileDisk, LogEnd, LogError, LogReader, Retained, Retention};
+use warren_telemetry::metrics::Metrics;
 
-use crate::alarms::disk::DiskMonitor;
 use crate::consensus::Consensus;
 use crate::mailbox::signal::{Contribution, ShardSignal, ShardState};
 use crate::node_log::backup_needs::BackupNeeds;
 use crate::node_log::compaction_schedule::{CompactionSchedule, LogUsage, Occasion, ReservedPlan};
 use crate::node_log::log::CheckpointTrigger;
-use crate::observability::metrics::Metrics;
 
 /// The task that writes checkpoints.
-pub(crate) struct Checkpointer {
-    pub(crate) due: CheckpointTrigger,
+pub struct Checkpointer {
+    pub due: CheckpointTrigger,
     /// The minimum number of log bytes between two checkpoints.
-    pub(crate) min_bytes: u64,
-    pub(crate) consensus: Consensus,
-    pub(crate) retention: Retention<FileDisk>,
-    pub(crate) reader: LogReader<FileDisk>,
+    pub min_bytes: u64,
+    pub consensus: Consensus,
+    pub retention: Retention<FileDisk>,
+    pub reader: LogReader<FileDisk>,
     /// Channels to the shards, indexed by shard number. The first is the metadata shard.
-    pub(crate) signals: Vec<UnboundedSender<ShardSignal>>,
-    pub(crate) pending_links: Arc<Mutex<PendingLinks>>,
-    pub(crate) backup: BackupNeeds,
-    pub(crate) space: DiskMonitor,
-    pub(crate) metrics: Metrics,
+    pub signals: Vec<UnboundedSender<ShardSignal>>,
+    pub pending_links: Arc<Mutex<PendingLinks>>,
+    pub backup: BackupNeeds,
+    pub space: DiskMonitor,
+    pub metrics: Metrics,
 }
 
 /// The state that a checkpoint stores.
@@ -97,7 +97,7 @@ const QUIET_TIME_SHARE: u32 = 20;
 
 impl Checkpointer {
     /// Runs until the node stops.
-    pub(crate) async fn run(self, schedule: CompactionSchedule) {
+    pub async fn run(self, schedule: CompactionSchedule) {
         let this = Arc::new(self);
         let mut progress = Progress {
             schedule,

@@ -12,13 +12,11 @@ use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 use tracing::error;
 use warren_budget::{Charge, Class};
-use warren_core::Location;
-use warren_core::queue::{
-    CompactionLimits, CompactionPlan, CompactionPlanner, RunLimits, Snapshot,
-};
+use warren_model::Location;
+use warren_queue::{CompactionLimits, CompactionPlan, CompactionPlanner, RunLimits, Snapshot};
+use warren_resources::alarms::Alarms;
 use warren_storage::Retained;
 
-use crate::alarms::Alarms;
 use crate::limits::{COMPACTION_MEMORY_SHARE, COMPACTION_REFERENCES, COMPACTION_REFERENCES_MIN};
 use crate::node_log::compactor::Compactor;
 
@@ -65,7 +63,7 @@ pub(crate) struct ReservedPlan {
 }
 
 /// Plans and starts compactions on the leader.
-pub(crate) struct CompactionSchedule {
+pub struct CompactionSchedule {
     planner: CompactionPlanner,
     compactor: Compactor,
     /// Maximum bytes of messages that are rewritten after one checkpoint.
@@ -82,7 +80,7 @@ pub(crate) struct CompactionSchedule {
 }
 
 impl CompactionSchedule {
-    pub(crate) fn new(compactor: Compactor, max_bytes: u64) -> Self {
+    pub fn new(compactor: Compactor, max_bytes: u64) -> Self {
         Self {
             planner: CompactionPlanner::default(),
             compactor,

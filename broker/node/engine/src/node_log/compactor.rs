@@ -15,29 +15,29 @@ use tokio::sync::mpsc::{self, UnboundedSender};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::{debug, error};
 use warren_budget::{Charge, Class};
-use warren_core::Location;
-use warren_core::command::{MovedMessage, Moves, REFERENCE_LEN, encode_compaction};
-use warren_core::queue::{CompactionPlan, LiveRecord};
+use warren_model::Location;
+use warren_model::command::{MovedMessage, Moves, REFERENCE_LEN, encode_compaction};
 use warren_platform::{blocking, logging};
+use warren_queue::{CompactionPlan, LiveRecord};
+use warren_resources::alarms::Alarms;
 use warren_storage::{LogHandle, ReadError};
+use warren_telemetry::metrics::Metrics;
 
-use crate::alarms::Alarms;
 use crate::limits::{COMPACTION_BYTES, COMPACTION_RECORDS};
 use crate::mailbox::signal::{Compaction, ShardSignal};
 use crate::node_log::loader::start_reads;
 use crate::node_log::log::compaction_record;
 use crate::node_log::repair::LogRepair;
-use crate::observability::metrics::Metrics;
 
 /// Writes compaction records.
 #[derive(Clone)]
-pub(crate) struct Compactor {
-    pub(crate) log: LogHandle,
-    pub(crate) repair: LogRepair,
+pub struct Compactor {
+    pub log: LogHandle,
+    pub repair: LogRepair,
     /// The channels to the shards with queues.
-    pub(crate) shards: Vec<UnboundedSender<ShardSignal>>,
-    pub(crate) alarms: Arc<Alarms>,
-    pub(crate) metrics: Metrics,
+    pub shards: Vec<UnboundedSender<ShardSignal>>,
+    pub alarms: Arc<Alarms>,
+    pub metrics: Metrics,
 }
 
 impl Compactor {

@@ -6,18 +6,17 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tracing::error;
-use warren_core::QueueId;
-use warren_core::topology::Topology;
-
-use crate::observability::metrics::Metrics;
-use crate::observability::problems::ProblemKind;
+use warren_model::QueueId;
+use warren_telemetry::metrics::Metrics;
+use warren_telemetry::problems::ProblemKind;
+use warren_topology::Topology;
 
 /// Maximum number of queues that the report names.
 const QUEUES_MAX: usize = 20;
 
 /// Tracks the messages lost since the process started. Clones share their state.
 #[derive(Clone)]
-pub(crate) struct DamageReport {
+pub struct DamageReport {
     topology: Arc<ArcSwap<Topology>>,
     metrics: Metrics,
     lost: Arc<Mutex<LostMessages>>,
@@ -32,7 +31,7 @@ struct LostMessages {
 }
 
 impl DamageReport {
-    pub(crate) fn new(topology: Arc<ArcSwap<Topology>>, metrics: Metrics) -> Self {
+    pub fn new(topology: Arc<ArcSwap<Topology>>, metrics: Metrics) -> Self {
         Self {
             topology,
             metrics,
@@ -62,7 +61,7 @@ impl DamageReport {
     }
 
     /// Reports unreadable log ranges that were skipped at startup.
-    pub(crate) fn add_parts(&self, parts: u64) {
+    pub fn add_parts(&self, parts: u64) {
         if parts == 0 {
             return;
         }

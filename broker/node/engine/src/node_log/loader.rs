@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 use tokio::sync::mpsc::WeakUnboundedSender;
-use warren_core::{Location, QueueId};
+use warren_model::{Location, QueueId};
 use warren_platform::blocking;
 use warren_storage::{FileDisk, LogReader};
+use warren_telemetry::metrics::Metrics;
 
 use crate::limits::{LOAD_THREADS, READ_AHEAD_MERGED_GAP, READ_AHEAD_THREADS};
 use crate::mailbox::signal::ShardSignal;
 use crate::node_log::log::position;
-use crate::observability::metrics::Metrics;
 
 /// Loads messages for all shards. Clones share their threads.
 #[derive(Clone)]

@@ -13,27 +13,28 @@ use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 use warren_config::Config;
-use warren_core::command::{EntryError, PendingLinks, place_compaction};
-use warren_core::limits::{ENTRY_BYTES, MESSAGE_BYTES_MAX};
-use warren_core::topology::ChangeError;
-use warren_core::{Location, Place, ShardId};
+use warren_model::command::{EntryError, PendingLinks, place_compaction};
+use warren_model::limits::ENTRY_BYTES;
+use warren_model::{Location, Place, ShardId};
 use warren_platform::logging;
 use warren_replication::{MEMBERS_SHARD, Members, RecordId, SharedMember};
+use warren_resources::alarms::Alarms;
+use warren_resources::alarms::disk::DiskMonitor;
+use warren_resources::alarms::memory_limit::process_memory_limit;
+use warren_session::limits::MESSAGE_BYTES_MAX;
 use warren_storage::{
     Batch, Completion, DamagedPart, Disk, FileDisk, Kind, Log, LogEnd, LogError, LogWriter,
     MAX_PAYLOAD_LEN, Options, Position, Record, RecordError, Recovered, Retention, Tag,
 };
+use warren_telemetry::metrics::Metrics;
+use warren_topology::ChangeError;
 
-use crate::alarms::Alarms;
-use crate::alarms::disk::DiskMonitor;
-use crate::alarms::memory_limit::process_memory_limit;
 use crate::consensus::Consensus;
 use crate::mailbox::signal::ShardSignal;
 use crate::node_log::body_reader::{LogBodyReader, SharedReads, SyncedEnd};
 use crate::node_log::loader::Loader;
 use crate::node_log::repair::LogRepair;
 use crate::node_log::sizes::LogSizes;
-use crate::observability::metrics::Metrics;
 
 /// The largest message must fit in one record, together with the header and the other commands in its entry.
 const _: () =
@@ -61,7 +62,7 @@ pub trait LogReplay {
 
 /// The last two membership changes in a log. Both are kept because truncation may remove the newer one.
 #[derive(Debug, Default)]
-pub(crate) struct LastMembers(pub(crate) VecDeque<(RecordId, Members)>);
+pub struct LastMembers(pub VecDeque<(RecordId, Members)>);
 
 impl LogReplay for LastMembers {
     fn members(&mut self, id: RecordId, members: Members) {
@@ -73,18 +74,18 @@ impl LogReplay for LastMembers {
 }
 
 /// A log that is open, but has no log thread yet.
-pub(crate) struct OpenedLog {
-    pub(crate) log: Log<FileDisk>,
+pub struct OpenedLog {
+    pub log: Log<FileDisk>,
     /// The last record of each shard.
-    pub(crate) last: BTreeMap<ShardId, RecordId>,
-    pub(crate) bounds: LogSizes,
-    pub(crate) repair: LogRepair,
+    pub last: BTreeMap<ShardId, RecordId>,
+    pub bounds: LogSizes,
+    pub repair: LogRepair,
 }
 
 /// Opens the log in the data directory and replays it into `replay`.
 ///
 /// Corrupt records are an error, unless `accepts_loss` is set or they are listed in `lost_parts`, in which case they are skipped.
-pub(crate) fn open(
+pub fn open(
     config: &Config,
     cluster_id: u128,
     accepts_loss: bool,
@@ -127,10 +128,7 @@ pub fn replay_files<D: Disk>(
 }
 
 /// Locks the log directory and returns log options sized for its volume.
-pub(crate) fn volume(
-    config: &Config,
-    cluster_id: u128,
-) -> anyhow::Result<(FileDisk, Options, LogSizes)> {
+pub fn volume(config: &Config, cluster_id: u128) -> anyhow::Result<(FileDisk, Options, LogSizes)> {
     let directory = config.data_dir.join("log");
     let disk = FileDisk::open(&directory)?;
     if !disk.is_private().unwrap_or(true) {
@@ -332,7 +330,7 @@ const SHUTDOWN_CHECKPOINT_SHARE: u64 = 16;
 /// Counts the bytes since the last checkpoint, and wakes the checkpoint task when the next one is
 /// due.
 #[derive(Debug, Clone)]
-pub(crate) struct CheckpointTrigger {
+pub struct CheckpointTrigger {
     since: Arc<AtomicU64>,
     total: Arc<AtomicU64>,
     enough: Arc<AtomicU64>,
@@ -371,13 +369,13 @@ impl CheckpointTrigger {
     }
 
     /// Requests a checkpoint now.
-    pub(crate) fn now(&self) {
+    pub fn now(&self) {
         self.notify.notify_one();
     }
 
     /// Requests a checkpoint and waits for it, unless so little has been written since the last one that
     /// replaying it is cheaper.
-    pub(crate) async fn before_shutdown(&self) {
+    pub async fn before_shutdown(&self) {
         let worthwhile = self.enough.load(Ordering::Relaxed) / SHUTDOWN_CHECKPOINT_SHARE;
         if self.since.load(Ordering::Relaxed) < worthwhile {
             return;
@@ -425,25 +423,25 @@ impl CheckpointTrigger {
 }
 
 /// The running log with its readers and monitors.
-pub(crate) struct NodeLog {
-    pub(crate) writer: LogWriter,
-    pub(crate) repair: LogRepair,
-    pub(crate) retention: Retention<FileDisk>,
+pub struct NodeLog {
+    pub writer: LogWriter,
+    pub repair: LogRepair,
+    pub retention: Retention<FileDisk>,
     synced: SyncedEnd,
-    pub(crate) consensus: Consensus,
+    pub consensus: Consensus,
     shared_reads: SharedReads,
     loader: Loader,
-    pub(crate) pending_links: Arc<Mutex<PendingLinks>>,
-    pub(crate) checkpoint: CheckpointTrigger,
-    pub(crate) space: DiskMonitor,
+    pub pending_links: Arc<Mutex<PendingLinks>>,
+    pub checkpoint: CheckpointTrigger,
+    pub space: DiskMonitor,
     /// Channels to the shards, indexed by shard number. The first is the metadata shard.
-    pub(crate) signals: Vec<UnboundedSender<ShardSignal>>,
-    pub(crate) bounds: LogSizes,
+    pub signals: Vec<UnboundedSender<ShardSignal>>,
+    pub bounds: LogSizes,
 }
 
 impl OpenedLog {
     /// Replays the log again, as a follower must when it becomes the leader.
-    pub(crate) fn replay(&mut self, replay: &mut impl LogReplay) -> anyhow::Result<()> {
+    pub fn replay(&mut self, replay: &mut impl LogReplay) -> anyhow::Result<()> {
         let mut replayer = Replayer::new(replay);
         self.log.replay(|found| replayer.add(found))?;
         self.last = replayer.finish()?;
@@ -451,7 +449,7 @@ impl OpenedLog {
     }
 
     /// Returns a message body reader for use during recovery, before the log thread starts.
-    pub(crate) fn bodies(&self) -> LogBodyReader {
+    pub fn bodies(&self) -> LogBodyReader {
         // No limit is needed, because recovery sends no messages to clients.
         let shared_reads = SharedReads::new(Arc::default());
         LogBodyReader::new(self.repair.clone(), SyncedEnd::default(), shared_reads)
@@ -460,7 +458,7 @@ impl OpenedLog {
 
 impl NodeLog {
     /// Starts the log thread.
-    pub(crate) fn start(
+    pub fn start(
         opened: OpenedLog,
         consensus: Consensus,
         signals: Vec<UnboundedSender<ShardSignal>>,

@@ -11,9 +11,9 @@ use tracing::{error, warn};
 use warren_platform::{blocking, logging};
 use warren_replication::Repaired;
 use warren_storage::{FileDisk, LogError, Retention};
+use warren_telemetry::problems::{ProblemKind, Problems};
 
 use crate::node_log::repair::LogRepair;
-use crate::observability::problems::{ProblemKind, Problems};
 
 /// Pause between full passes.
 const PAUSE: Duration = Duration::from_mins(1);
@@ -25,17 +25,17 @@ const FILES_INTERVAL: Duration = Duration::from_secs(5);
 const STEP: u32 = 1 << 20;
 
 /// The log scrubber.
-pub(crate) struct LogCheck {
-    pub(crate) repair: LogRepair,
-    pub(crate) retention: Retention<FileDisk>,
+pub struct LogCheck {
+    pub repair: LogRepair,
+    pub retention: Retention<FileDisk>,
     /// Read rate limit. 0 disables scrubbing.
-    pub(crate) bytes_per_second: u64,
+    pub bytes_per_second: u64,
 }
 
 impl LogCheck {
     /// Runs until the node stops. Calls `report` with each segment that no node can fully repair, or with `None` if the
     /// checkpoint is corrupt.
-    pub(crate) async fn run(self, report: impl Fn(Option<u32>)) {
+    pub async fn run(self, report: impl Fn(Option<u32>)) {
         if self.bytes_per_second == 0 {
             return;
         }
@@ -68,7 +68,7 @@ impl LogCheck {
 /// Raises a health issue if another program deletes or replaces segment files. Runs until the node stops.
 ///
 /// The node deliberately doesn't restart, because its open file descriptors may hold the last copies.
-pub(crate) async fn report_missing_files(retention: Retention<FileDisk>, problems: Problems) {
+pub async fn report_missing_files(retention: Retention<FileDisk>, problems: Problems) {
     loop {
         let retention = retention.clone();
         // This fails only if the runtime is going away.

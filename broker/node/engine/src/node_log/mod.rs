@@ -27,15 +27,15 @@
 
 pub mod backup_needs;
 pub(crate) mod body_reader;
-pub(crate) mod checkpointer;
-pub(crate) mod compaction_schedule;
-pub(crate) mod compactor;
-pub(crate) mod damage_report;
+pub mod checkpointer;
+pub mod compaction_schedule;
+pub mod compactor;
+pub mod damage_report;
 pub mod data_directory;
 pub(crate) mod loader;
 pub mod log;
-pub(crate) mod log_check;
+pub mod log_check;
 pub mod recovery;
-pub(crate) mod repair;
+pub mod repair;
 pub(crate) mod sizes;
-pub(crate) mod stalled_disk;
+pub mod stalled_disk;

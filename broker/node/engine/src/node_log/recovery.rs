@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use anyhow::Context;
 use tracing::error;
 use warren_config::{Config, DefaultQueueType, LimitsConfig};
-use warren_core::command::Moves;
-use warren_core::limits::TopologyLimits;
-use warren_core::queue::{DeleteConditions, Shard, ShardInput, ShardOutput};
-use warren_core::topology::{QueueRecord, QueueType, Topology};
-use warren_core::{BodyReader, Location, Place, ShardId};
+use warren_model::command::Moves;
+use warren_model::{Location, Place, ShardId};
+use warren_queue::{BodyReader, DeleteConditions, Shard, ShardInput, ShardOutput};
+use warren_topology::limits::TopologyLimits;
+use warren_topology::{QueueRecord, QueueType, Topology};
 
 use crate::limits::SHARDS;
 use crate::node_log::log::LogReplay;
@@ -21,11 +21,11 @@ pub struct RecoveredState {
     /// The messages of all queues.
     pub shards: BTreeMap<ShardId, Shard>,
     /// Number of corrupt log ranges that replay skipped.
-    pub(crate) damaged_parts: u64,
+    pub damaged_parts: u64,
     /// Whether a topology change, such as a queue declaration, was lost.
     has_lost_changes: bool,
     /// Milliseconds by which [`Self::lead`] postpones the expiry of messages.
-    pub(crate) expiry_pause_ms: u64,
+    pub expiry_pause_ms: u64,
 }
 
 impl RecoveredState {
@@ -48,7 +48,7 @@ impl RecoveredState {
     }
 
     /// Sets the node's queue defaults. [`Self::lead`] also applies the consumer timeout to recovered queues.
-    pub(crate) fn with_queue_defaults(self, config: &Config) -> Self {
+    pub fn with_queue_defaults(self, config: &Config) -> Self {
         let queue_type = match config.default_queue_type {
             DefaultQueueType::Classic => QueueType::Classic,
             DefaultQueueType::Quorum => QueueType::Quorum,
@@ -72,7 +72,7 @@ impl RecoveredState {
 
     /// Ends the replay and reconciles the shards with the topology. A crash may have happened after
     /// a queue was recorded in the topology and before it was created in its shard.
-    pub(crate) fn lead(&mut self, bodies: &mut dyn BodyReader) {
+    pub fn lead(&mut self, bodies: &mut dyn BodyReader) {
         let mut output = ShardOutput::default();
         for (id, shard) in &mut self.shards {
             shard.become_leader();

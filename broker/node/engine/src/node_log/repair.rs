@@ -9,17 +9,17 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use tracing::warn;
-use warren_core::command::Publish;
-use warren_core::{Location, Place};
+use warren_model::command::Publish;
+use warren_model::{Location, Place};
 use warren_platform::blocking;
 use warren_replication::{FoundRecords, OtherLogs, Repaired, repair_segment};
 use warren_storage::segment::file_name;
 use warren_storage::{
     DamagedPart, FileDisk, LogError, LogReader, Position, ReadError, is_bad_sector,
 };
+use warren_telemetry::problems::{ProblemKind, Problems};
 
 use crate::node_log::log::{CheckpointTrigger, position};
-use crate::observability::problems::{ProblemKind, Problems};
 
 /// Minimum time between repairs of a segment that stays corrupt. Without it, every corrupt message would trigger a scan of the
 /// whole segment.
@@ -30,13 +30,13 @@ const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// A publish command whose checksum has been verified against its location.
-pub(crate) struct PlacedCommand {
+pub struct PlacedCommand {
     pub(crate) bytes: Bytes,
     pub(crate) place: Place,
 }
 
 /// The result of reading a publish command from the log.
-pub(crate) enum StoredCommand {
+pub enum StoredCommand {
     Intact(PlacedCommand),
     /// The local copy is corrupt, and a node that may have another is unresponsive.
     Awaited,
@@ -45,7 +45,7 @@ pub(crate) enum StoredCommand {
 }
 
 /// Fetches copies of the leader's messages from other members.
-pub(crate) trait OtherCopies: OtherLogs {
+pub trait OtherCopies: OtherLogs {
     /// Returns the first copy at `position` that `check` accepts. Blocks while asking the other members.
     fn command(
         &self,
@@ -56,7 +56,7 @@ pub(crate) trait OtherCopies: OtherLogs {
 
 /// Access to the other nodes' logs, implemented by the `cluster` module.
 #[derive(Clone)]
-pub(crate) struct OtherNodes(pub(crate) Arc<dyn OtherCopies + Send + Sync>);
+pub struct OtherNodes(pub Arc<dyn OtherCopies + Send + Sync>);
 
 impl OtherLogs for OtherNodes {
     fn records(&self, part: &DamagedPart) -> FoundRecords {
@@ -70,7 +70,7 @@ impl OtherLogs for OtherNodes {
 
 /// Repairs segments of this node's log. Clones share their state.
 #[derive(Clone)]
-pub(crate) struct LogRepair {
+pub struct LogRepair {
     reader: LogReader<FileDisk>,
     /// `None` if the configuration has no `[cluster]` section.
     others: Option<OtherNodes>,
@@ -87,7 +87,7 @@ pub(crate) struct LogRepair {
 }
 
 impl LogRepair {
-    pub(crate) fn new(reader: LogReader<FileDisk>, others: Option<OtherNodes>) -> Self {
+    pub fn new(reader: LogReader<FileDisk>, others: Option<OtherNodes>) -> Self {
         Self {
             reader,
             others,
@@ -99,7 +99,7 @@ impl LogRepair {
         }
     }
 
-    pub(crate) fn reader(&self) -> &LogReader<FileDisk> {
+    pub fn reader(&self) -> &LogReader<FileDisk> {
         &self.reader
     }
 
@@ -110,7 +110,7 @@ impl LogRepair {
 
     /// Requests a checkpoint, so that recovery no longer depends on the corrupt parts of the log. Does nothing unless this node
     /// serves clients.
-    pub(crate) fn request_checkpoint(&self) {
+    pub fn request_checkpoint(&self) {
         if let Some(trigger) = self.checkpoint.get() {
             trigger.now();
         }
@@ -168,7 +168,7 @@ impl LogRepair {
 
     /// Retries fetching the corrupt messages that queues are waiting for, and unblocks those queues once the other nodes respond.
     /// Runs until the node stops.
-    pub(crate) async fn watch_awaited(self, problems: Problems) {
+    pub async fn watch_awaited(self, problems: Problems) {
         let mut pause = FIRST_PAUSE;
         loop {
             let segments = self.awaited.lock().clone();
@@ -220,7 +220,7 @@ impl LogRepair {
     ///
     /// # Errors
     /// The disk fails.
-    pub(crate) fn repair(&self, segment: u32) -> Result<Repaired, LogError> {
+    pub fn repair(&self, segment: u32) -> Result<Repaired, LogError> {
         self.check(segment, |_| ())
     }
 

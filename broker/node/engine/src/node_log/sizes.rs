@@ -6,22 +6,22 @@ use crate::limits::SHARDS;
 
 /// The log's size limits in bytes. They scale with the volume and the memory limit, up to a maximum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct LogSizes {
+pub struct LogSizes {
     /// Length of a segment: 1/64 of the volume, from 1 MiB to 64 MiB, a power of two.
     pub(crate) segment_bytes: u32,
     /// Minimum bytes of log between two checkpoints: 1/16 of the volume, at most 64 MiB.
-    pub(crate) checkpoint_bytes: u64,
+    pub checkpoint_bytes: u64,
     /// Disk space that publishers must leave free for acknowledgements, compaction and checkpoints:
     /// 1/8 of the volume, at most 512 MiB.
-    pub(crate) reserve_bytes: u64,
+    pub reserve_bytes: u64,
     /// Capacity of the log thread's write queue: the smallest of 1/8 of the reserve, 1/16 of the memory limit and 64 MiB.
     pub(crate) queue_bytes: usize,
     /// Maximum bytes of commands waiting in one shard: its share of 1/4 of the reserve, capped at 1/256 of the memory limit.
     pub(crate) waiting_bytes: usize,
     /// Maximum bytes of messages that are rewritten after one checkpoint: 1/8 of the reserve.
-    pub(crate) compaction_bytes: u64,
+    pub compaction_bytes: u64,
     /// Capacity of one shard's inbox: its share of 1/8 of the reserve, capped at 1/1024 of the memory limit and at 256 KiB.
-    pub(crate) inbox_bytes: usize,
+    pub inbox_bytes: usize,
 }
 
 const MIB: u64 = 1 << 20;
@@ -54,6 +54,8 @@ impl LogSizes {
 
 #[cfg(test)]
 mod tests {
+    use warren_resources::alarms::disk::dead_letter_allowance;
+
     use super::*;
 
     #[test]
@@ -97,5 +99,52 @@ mod tests {
             (bounds.segment_bytes, bounds.checkpoint_bytes),
             (1 << 20, 3 << 20)
         );
+    }
+
+    /// Returns how many bytes may already be accepted but not yet written when the alarm is raised.
+    fn accepted_bytes(bounds: &LogSizes) -> u64 {
+        let shards = usize::from(SHARDS.get()) * (bounds.waiting_bytes + bounds.inbox_bytes);
+        (bounds.queue_bytes + shards) as u64
+    }
+
+    #[test]
+    fn accepted_messages_fit_into_half_of_the_reserve() {
+        let bounds = LogSizes::new(&LogConfig::default(), 64 << 20, u64::MAX);
+        assert_eq!(
+            (bounds.segment_bytes, bounds.reserve_bytes),
+            (1 << 20, 8 << 20)
+        );
+        for power in 26..42 {
+            let bounds = LogSizes::new(&LogConfig::default(), 1 << power, u64::MAX);
+            assert!(
+                accepted_bytes(&bounds) <= bounds.reserve_bytes / 2,
+                "{bounds:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn accepted_messages_leave_space_for_dead_letters() {
+        for volume in (26..42).flat_map(|power| [1 << power, 3 << (power - 1)]) {
+            let bounds = LogSizes::new(&LogConfig::default(), volume, u64::MAX);
+            let reserve = bounds.reserve_bytes;
+            let segment = u64::from(bounds.segment_bytes);
+            let left = reserve - accepted_bytes(&bounds) - segment;
+            assert!(
+                dead_letter_allowance(left, reserve) >= segment / 8,
+                "{bounds:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn dead_letters_stop_before_the_log_lacks_space_for_a_segment() {
+        for power in 26..42 {
+            let bounds = LogSizes::new(&LogConfig::default(), 1 << power, u64::MAX);
+            let reserve = bounds.reserve_bytes;
+            assert!(u64::from(bounds.segment_bytes) + reserve / 8 <= reserve / 4);
+            assert_eq!(dead_letter_allowance(reserve / 4, reserve), 0);
+            assert!(dead_letter_allowance(reserve / 4 + 8, reserve) > 0);
+        }
     }
 }

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use warren_storage::{FileDisk, LogHandle, LogReader};
-
-use crate::observability::problems::{ProblemKind, Problems};
+use warren_telemetry::problems::{ProblemKind, Problems};
 
 /// How long a record may wait to be synced before the disk counts as stalled.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
@@ -19,11 +18,7 @@ const DISK_STALLED: &str =
     "this node's disk is not responding, so confirms or deliveries are stalled. Check the volume";
 
 /// Sets [`ProblemKind::DiskStalled`] while a sync or a read is overdue. Never returns.
-pub(crate) async fn report_stalled_disk(
-    log: LogHandle,
-    reader: LogReader<FileDisk>,
-    problems: Problems,
-) {
+pub async fn report_stalled_disk(log: LogHandle, reader: LogReader<FileDisk>, problems: Problems) {
     let is_stalled = || {
         // A full volume has its own alarm.
         let is_sync_overdue = !log.waits_for_space() && log.unsynced_for() > Some(SYNC_TIMEOUT);

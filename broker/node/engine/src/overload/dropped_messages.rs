@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tracing::warn;
-use warren_core::topology::{QueueRecord, Topology};
 use warren_platform::wall_clock::unix_seconds;
+use warren_topology::{QueueRecord, Topology};
 
 /// How long a dropped message keeps its warning active. The corresponding alerts fire for the same
 /// time.
@@ -109,7 +109,7 @@ impl DroppedMessages {
     }
 
     /// Counts publishes that matched no queue. They get no log line, because events without a subscriber are common.
-    pub(crate) fn record_unroutable(&self, vhost: &Arc<str>, count: u64) {
+    pub fn record_unroutable(&self, vhost: &Arc<str>, count: u64) {
         let mut all = self.by_vhost.lock();
         all.entry(Arc::clone(vhost))
             .or_default()
@@ -119,12 +119,7 @@ impl DroppedMessages {
 
     /// Records that `exchange` had no queue for a message that was meant for one, and logs this
     /// once a minute.
-    pub(crate) fn record_misrouted(
-        &self,
-        vhost: &Arc<str>,
-        exchange: &str,
-        routing_key: Option<&str>,
-    ) {
+    pub fn record_misrouted(&self, vhost: &Arc<str>, exchange: &str, routing_key: Option<&str>) {
         // The management API's name for the default exchange. Prometheus drops empty labels.
         let exchange = if exchange.is_empty() {
             "amq.default"

@@ -16,7 +16,7 @@ use crate::limits::{FULL_READ_BYTES, INPUT_SEARCH_INTERVAL, READ_BYTES_MIN};
 
 /// Returns the maximum size of one read. Thousands of clients may send at once, so each gets only a
 /// fraction of the remaining memory.
-pub(crate) fn read_bytes(budget: &Budget) -> usize {
+pub fn read_bytes(budget: &Budget) -> usize {
     let incomplete = budget.usage(Class::IncompleteInput);
     if incomplete.is_exceeded() {
         // Keep this tiny, since every connection gets one more read before it is paused.
@@ -32,14 +32,14 @@ pub(crate) fn read_bytes(budget: &Budget) -> usize {
 
 /// Disconnects the largest holders of incomplete input.
 #[derive(Debug, Default)]
-pub(crate) struct InputEviction {
+pub struct InputEviction {
     last_search: Mutex<Option<Instant>>,
 }
 
 impl InputEviction {
     /// Closes connections if incomplete input exceeds its capacity. Returns true if so, in which case
     /// the caller should wait for them to release their memory.
-    pub(crate) fn evict_if_exceeded(&self, budget: &Budget, connections: &Connections) -> bool {
+    pub fn evict_if_exceeded(&self, budget: &Budget, connections: &Connections) -> bool {
         let usage = budget.usage(Class::IncompleteInput);
         if usage.is_exceeded() && self.is_search_due() {
             close_largest(usage.capacity, connections);

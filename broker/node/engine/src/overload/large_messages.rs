@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use warren_budget::{Budget, Charge, Class};
-use warren_core::MemoryPurpose;
-use warren_core::limits::{
+use warren_queue::MemoryPurpose;
+use warren_queue::limits::{
     DEAD_LETTERS_IN_FLIGHT_BYTES, DELIVERY_BYTES, DELIVERY_CREDIT_MIN_BYTES,
 };
 

@@ -7,10 +7,10 @@
 //!   their times for the next leader.
 
 pub mod dropped_messages;
-pub(crate) mod input_memory;
+pub mod input_memory;
 pub(crate) mod large_messages;
-pub(crate) mod publish_volume;
-pub(crate) mod recent_drops;
-pub(crate) mod stored_bytes;
+pub mod publish_volume;
+pub mod recent_drops;
+pub mod stored_bytes;
 pub mod vhost_quotas;
-pub(crate) mod workers;
+pub mod workers;

@@ -10,10 +10,10 @@ use std::time::Instant;
 
 use lru::LruCache;
 use parking_lot::Mutex;
-use warren_core::session::Counts;
+use warren_resources::throttling::lru_cache;
+use warren_session::Counts;
 
 use crate::limits::{LIGHT_BYTES_PER_SECOND, PUBLISHING_USERS};
-use crate::throttling::lru_cache;
 
 /// Memory that a message takes in each queue it is routed to.
 const COPY_BYTES: u64 = 64;
@@ -27,13 +27,13 @@ const MAX_DEBT_MICROS: u64 = 600_000_000;
 
 /// Publish volumes by user.
 #[derive(Debug)]
-pub(crate) struct PublishVolumes {
+pub struct PublishVolumes {
     by_user: Mutex<LruCache<Arc<str>, Arc<PublishVolume>>>,
 }
 
 /// One user's publish volume across all connections.
 #[derive(Debug)]
-pub(crate) struct PublishVolume {
+pub struct PublishVolume {
     began: Instant,
     /// When the user's publishes so far will have been paid off at the low-volume rate, in
     /// microseconds after `began`.
@@ -41,14 +41,14 @@ pub(crate) struct PublishVolume {
 }
 
 impl PublishVolumes {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self {
             by_user: Mutex::new(lru_cache(PUBLISHING_USERS)),
         }
     }
 
     /// Returns a user's publish volume, which is common to all their connections and outlives them.
-    pub(crate) fn of_user(&self, user: &str, now: Instant) -> Arc<PublishVolume> {
+    pub fn of_user(&self, user: &str, now: Instant) -> Arc<PublishVolume> {
         let user = Arc::from(user);
         let mut by_user = self.by_user.lock();
         if let Some(volume) = by_user.get(&user) {
@@ -69,7 +69,7 @@ impl PublishVolume {
     }
 
     /// Adds the publishes in `counts`.
-    pub(crate) fn add(&self, counts: &Counts, now: Instant) {
+    pub fn add(&self, counts: &Counts, now: Instant) {
         if counts.received == 0 {
             return;
         }
@@ -84,7 +84,7 @@ impl PublishVolume {
 
     /// Returns whether the user is a low-volume publisher, averaging at most
     /// [`LIGHT_BYTES_PER_SECOND`].
-    pub(crate) fn is_light(&self, now: Instant) -> bool {
+    pub fn is_light(&self, now: Instant) -> bool {
         self.used_until.load(Ordering::Relaxed) <= self.micros(now) + BURST_MICROS
     }
 

@@ -12,10 +12,10 @@ use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
 use tracing::warn;
 use warren_contract::names::RECENT_DROPS;
-use warren_core::ConnectionId;
-use warren_core::limits::GLOBAL_PARAMETER_BYTES;
-use warren_core::session::MetadataRequest;
-use warren_core::topology::{Action, Administration, Identity, Request, Topology, Vhost};
+use warren_model::ConnectionId;
+use warren_session::MetadataRequest;
+use warren_topology::limits::GLOBAL_PARAMETER_BYTES;
+use warren_topology::{Action, Administration, Identity, Request, Topology, Vhost};
 
 use super::dropped_messages::LastDrop;
 use super::vhost_quotas::VhostQuotas;
@@ -27,15 +27,15 @@ use crate::mailbox::stopping::Stopping;
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Preserves drop times across restarts and leader changes.
-pub(crate) struct RecentDrops {
-    pub(crate) quotas: Arc<VhostQuotas>,
-    pub(crate) topology: Arc<ArcSwap<Topology>>,
-    pub(crate) metadata: MetadataHandle,
+pub struct RecentDrops {
+    pub quotas: Arc<VhostQuotas>,
+    pub topology: Arc<ArcSwap<Topology>>,
+    pub metadata: MetadataHandle,
 }
 
 impl RecentDrops {
     /// Loads the drops of earlier leaders, and stores new ones until the node stops.
-    pub(crate) fn start(self, tasks: &TaskTracker, stopping: &Stopping) {
+    pub fn start(self, tasks: &TaskTracker, stopping: &Stopping) {
         for last in self.of_teams(self.stored()) {
             self.quotas.dropped.restore(&last);
         }

@@ -21,7 +21,7 @@ pub(super) const UNKNOWN: u64 = u64::MAX / 4;
 
 /// How far a request may fill the virtual host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
+pub enum Access {
     /// Up to the limit, for ordinary publishers.
     Limit,
     /// Up to the end of the reserve, for workers, short queues, dead letters and replays. The last message may exceed it,

@@ -15,10 +15,11 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::TaskTracker;
 use tracing::{info, warn};
-use warren_core::QueueId;
-use warren_core::queue::QueueFilter;
-use warren_core::session::{Counts, VHOST_FULL};
-use warren_core::topology::{SubscriberCopies, Topology, VhostLimits};
+use warren_model::QueueId;
+use warren_queue::QueueFilter;
+use warren_resources::throttling::rate_limiter::ByteRateLimiter;
+use warren_session::{Counts, VHOST_FULL};
+use warren_topology::{SubscriberCopies, Topology, VhostLimits};
 
 use super::dropped_messages::DroppedMessages;
 use super::stored_bytes::{Access, StoredBytes, UNKNOWN};
@@ -27,7 +28,6 @@ use crate::connections::Connections;
 use crate::limits::{QUOTA_INTERVAL, QUOTA_PAUSE, SHORT_QUEUE_BYTES};
 use crate::mailbox::stopping::Stopping;
 use crate::statistics::Statistics;
-use crate::throttling::rate_limiter::ByteRateLimiter;
 
 /// Reason given when messages can't be moved because a virtual host has used up its quota and
 /// reserve.
@@ -44,13 +44,13 @@ pub struct VhostQuotas {
     due: Arc<Notify>,
     /// Messages that did not reach their queues, mostly because of a limit.
     pub dropped: DroppedMessages,
-    pub(crate) workers: Workers,
+    pub workers: Workers,
 }
 
 /// One virtual host's quota and its usage. It is replaced when the limits change.
 #[derive(Debug)]
 pub struct VhostQuota {
-    pub(crate) limits: VhostLimits,
+    pub limits: VhostLimits,
     rate: Option<ByteRateLimiter>,
     stored: Mutex<StoredBytes>,
     /// A copy of [`StoredBytes::is_full`], which connections read often.
@@ -65,19 +65,19 @@ pub struct VhostQuota {
 
 /// Storage quota reserved for bytes on their way to queues. Drop it once they have been sent there.
 #[derive(Debug)]
-pub(crate) struct Reservation {
+pub struct Reservation {
     quota: Arc<VhostQuota>,
     bytes: u64,
 }
 
 impl Reservation {
     /// Returns false if the limits have changed between the two reservations.
-    pub(crate) fn has_quota_of(&self, other: &Self) -> bool {
+    pub fn has_quota_of(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.quota, &other.quota)
     }
 
     /// Takes over the bytes of a reservation with the same quota.
-    pub(crate) fn absorb(&mut self, mut other: Self) {
+    pub fn absorb(&mut self, mut other: Self) {
         self.bytes += std::mem::take(&mut other.bytes);
     }
 }
@@ -101,7 +101,7 @@ impl VhostQuotas {
     /// Returns whether a subscribing virtual host accepts its copies of a message of size `bytes`.
     /// A full one drops them, because the publisher belongs to another virtual host and must not be
     /// blocked.
-    pub(crate) fn admit_copies(&self, copies: SubscriberCopies<'_>, bytes: u64) -> bool {
+    pub fn admit_copies(&self, copies: SubscriberCopies<'_>, bytes: u64) -> bool {
         let quota = self.get(copies.vhost);
         if copies.are_too_expensive || quota.as_ref().is_some_and(|quota| quota.is_full()) {
             self.dropped.record_copies(copies.vhost, copies.count);
@@ -118,7 +118,7 @@ impl VhostQuotas {
     }
 
     /// Returns all quotas by the name of their virtual host.
-    pub(crate) fn all(&self) -> BTreeMap<Arc<str>, Arc<VhostQuota>> {
+    pub fn all(&self) -> BTreeMap<Arc<str>, Arc<VhostQuota>> {
         self.by_vhost.read().clone()
     }
 
@@ -178,7 +178,7 @@ impl VhostQuota {
     }
 
     /// Returns the publish rate limiter.
-    pub(crate) fn rate(&self) -> Option<&ByteRateLimiter> {
+    pub fn rate(&self) -> Option<&ByteRateLimiter> {
         self.rate.as_ref()
     }
 
@@ -196,19 +196,19 @@ impl VhostQuota {
     }
 
     /// Returns the reason for `connection.blocked` if no client may publish at all.
-    pub(crate) fn rate_alarm(&self) -> Option<&'static str> {
+    pub fn rate_alarm(&self) -> Option<&'static str> {
         (self.limits.max_published_bytes_per_second == Some(0)).then_some(NO_RATE)
     }
 
     /// Returns whether the storage quota is reached, in which case every message needs a
     /// reservation.
-    pub(crate) fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Relaxed)
     }
 
     /// Counts a client's publishes, and requests a measurement if they could fill the virtual host.
     /// `are_granted` says whether they had a reservation.
-    pub(crate) fn record_publishes(&self, counts: &Counts, are_granted: bool) {
+    pub fn record_publishes(&self, counts: &Counts, are_granted: bool) {
         if counts.received == 0 {
             return;
         }
@@ -225,7 +225,7 @@ impl VhostQuota {
     }
 
     /// Returns whether all `queues` are short and get only a little of `bytes` each, as reply and control queues do.
-    pub(crate) fn stay_short(&self, queues: &mut dyn Iterator<Item = QueueId>, bytes: u64) -> bool {
+    pub fn stay_short(&self, queues: &mut dyn Iterator<Item = QueueId>, bytes: u64) -> bool {
         let long_queues = self.long_queues.read();
         let mut count = 0;
         for queue in queues {
@@ -238,12 +238,12 @@ impl VhostQuota {
     }
 
     /// Returns whether a failed reservation may succeed after the next measurement, even if nothing is consumed.
-    pub(crate) fn may_fit(&self, bytes: u64, access: Access) -> bool {
+    pub fn may_fit(&self, bytes: u64, access: Access) -> bool {
         self.stored.lock().may_fit(bytes, access)
     }
 
     /// Reserves `bytes` if they fit.
-    pub(crate) fn reserve(self: &Arc<Self>, bytes: u64, access: Access) -> Option<Reservation> {
+    pub fn reserve(self: &Arc<Self>, bytes: u64, access: Access) -> Option<Reservation> {
         let mut stored = self.stored.lock();
         if !stored.fits(bytes, access) {
             return None;
@@ -256,12 +256,12 @@ impl VhostQuota {
     }
 
     /// Returns the size of all messages at the last measurement, in bytes.
-    pub(crate) fn stored_bytes(&self) -> u64 {
+    pub fn stored_bytes(&self) -> u64 {
         self.stored.lock().measured()
     }
 
     /// Returns the bytes that clients have published since the virtual host has a quota on this node.
-    pub(crate) fn published_bytes(&self) -> u64 {
+    pub fn published_bytes(&self) -> u64 {
         self.published.load(Ordering::Relaxed)
     }
 
@@ -279,16 +279,16 @@ impl VhostQuota {
 }
 
 /// Measures the queues of virtual hosts that have quotas.
-pub(crate) struct QuotaMeter {
-    pub(crate) quotas: Arc<VhostQuotas>,
-    pub(crate) topology: Arc<ArcSwap<Topology>>,
-    pub(crate) connections: Arc<Connections>,
-    pub(crate) statistics: Arc<Statistics>,
+pub struct QuotaMeter {
+    pub quotas: Arc<VhostQuotas>,
+    pub topology: Arc<ArcSwap<Topology>>,
+    pub connections: Arc<Connections>,
+    pub statistics: Arc<Statistics>,
 }
 
 impl QuotaMeter {
     /// Applies the limits of the topology, and measures the queues now and until the node stops.
-    pub(crate) async fn start(self, tasks: &TaskTracker, stopping: &Stopping) {
+    pub async fn start(self, tasks: &TaskTracker, stopping: &Stopping) {
         self.quotas
             .configure(&self.topology.load(), &self.connections);
         self.measure(|_| true).await;

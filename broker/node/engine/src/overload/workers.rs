@@ -6,9 +6,9 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use warren_net::client_id::ClientId;
 
 use crate::connections::info::ConnectionInfo;
-use crate::network::client_id::ClientId;
 
 /// A pod or address, with the user and virtual host that it has logged in to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,11 +20,11 @@ struct Client {
 
 /// The number of consuming connections of each client. Clones share their state.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Workers(Arc<Mutex<BTreeMap<Client, usize>>>);
+pub struct Workers(Arc<Mutex<BTreeMap<Client, usize>>>);
 
 /// Keeps a client registered as a worker until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Worker {
+pub struct Worker {
     workers: Workers,
     client: Client,
 }
@@ -46,7 +46,7 @@ impl Client {
 
 impl Workers {
     /// Registers the client of a connection that consumes.
-    pub(crate) fn register(&self, connection: &ConnectionInfo) -> Option<Worker> {
+    pub fn register(&self, connection: &ConnectionInfo) -> Option<Worker> {
         let client = Client::of(connection)?;
         *self.0.lock().entry(client.clone()).or_default() += 1;
         let workers = self.clone();
@@ -54,7 +54,7 @@ impl Workers {
     }
 
     /// Returns whether the client of this connection is registered.
-    pub(crate) fn contains(&self, connection: &ConnectionInfo) -> bool {
+    pub fn contains(&self, connection: &ConnectionInfo) -> bool {
         Client::of(connection).is_some_and(|client| self.0.lock().contains_key(&client))
     }
 }

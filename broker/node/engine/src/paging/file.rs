@@ -23,8 +23,8 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::{ReadWriteFlags, preadv2};
 use tokio::task::block_in_place;
 use tracing::error;
-use warren_core::Message;
-use warren_core::queue::{Page, PagedMessage};
+use warren_model::Message;
+use warren_queue::{Page, PagedMessage};
 
 use super::upkeep::{PageFile, Upkeep};
 use crate::limits::PAGE_BYTES;
@@ -233,7 +233,7 @@ fn read_at(file: &File, offset: u64, len: usize) -> io::Result<Bytes> {
 mod tests {
     use prometheus::IntGauge;
     use tempfile::TempDir;
-    use warren_core::command::{Attributes, PublishHead};
+    use warren_model::command::{Attributes, PublishHead};
 
     use super::*;
 

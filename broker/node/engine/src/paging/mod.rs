@@ -23,18 +23,18 @@ use prometheus::IntGauge;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::block_in_place;
 use tracing::{info, warn};
-use warren_core::Message;
-use warren_core::queue::{Page, PagedMessage, Pager, Shard};
+use warren_model::Message;
+use warren_queue::{Page, PagedMessage, Pager, Shard};
+use warren_resources::alarms::Alarms;
+use warren_resources::alarms::disk::DiskMonitor;
 
-use crate::alarms::Alarms;
-use crate::alarms::disk::DiskMonitor;
 use crate::limits::{
     PAGE_BYTES, PAGING_ALLOWANCE_SHARE, PAGING_STEP_BYTES, PAGING_TURN, UNSYNCED_PAGES_SHARE,
 };
 use crate::mailbox::signal::ShardSignal;
 use file::PageFiles;
 use output::OutputPages;
-pub(crate) use output::{OutputPage, PageOutError};
+pub use output::{OutputPage, PageOutError};
 use upkeep::{SYNC_BYTES, Upkeep};
 
 /// Delay before paging is retried after a failed write.
@@ -55,7 +55,7 @@ pub(crate) enum PagingState {
 }
 
 /// Pages out the messages of all shards.
-pub(crate) struct Paging {
+pub struct Paging {
     alarms: Arc<Alarms>,
     space: DiskMonitor,
     upkeep: Upkeep,
@@ -70,7 +70,7 @@ impl Paging {
     ///
     /// # Errors
     /// The thread can't be spawned.
-    pub(crate) fn start(
+    pub fn start(
         data_dir: PathBuf,
         alarms: Arc<Alarms>,
         space: DiskMonitor,
@@ -133,7 +133,7 @@ impl Paging {
 
     /// Asks `shards` to page out if memory is short, because idle ones would not notice. Call this after each
     /// measurement of memory. It does not wait.
-    pub(crate) fn after_measurement(&self, shards: &[UnboundedSender<ShardSignal>]) {
+    pub fn after_measurement(&self, shards: &[UnboundedSender<ShardSignal>]) {
         if let Some(mut writer) = self.writer.try_lock() {
             writer.forget_unused();
         }

@@ -9,17 +9,18 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::block_in_place;
 use tokio::time::timeout;
+use warren_net::limits::UNREAD_INTERVAL;
 
 use super::Paging;
 use super::file::FilePage;
 use crate::limits::{
     PAGED_OUTPUT_DISK_SHARE, PAGED_OUTPUT_MEMORY_FACTOR, PAGED_OUTPUT_PART_BYTES,
-    PAGED_OUTPUT_READERS, UNREAD_INTERVAL,
+    PAGED_OUTPUT_READERS,
 };
 
 /// Why output couldn't be paged out.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
-pub(crate) enum PageOutError {
+pub enum PageOutError {
     #[error("the disk is too slow for unread output")]
     DiskIsBehind,
     #[error("unread output has used up its disk budget")]
@@ -90,7 +91,7 @@ impl Drop for Space {
 
 impl Paging {
     /// Writes unsent bytes of a connection in `vhost` to disk.
-    pub(crate) async fn page_out_output(
+    pub async fn page_out_output(
         &self,
         vhost: &str,
         bytes: &[u8],
@@ -124,7 +125,7 @@ impl Paging {
 /// A page of one connection's output. It is read back in small chunks, because the client may stop
 /// reading again.
 #[derive(Debug)]
-pub(crate) struct OutputPage {
+pub struct OutputPage {
     page: FilePage,
     len: usize,
     /// Number of bytes that have been read.
@@ -151,7 +152,7 @@ impl OutputPage {
     ///
     /// # Errors
     /// The disk fails, or returns other bytes than were written.
-    pub(crate) async fn next_part(&mut self) -> io::Result<Option<Vec<u8>>> {
+    pub async fn next_part(&mut self) -> io::Result<Option<Vec<u8>>> {
         if self.offset == self.len {
             return Ok(None);
         }
@@ -169,7 +170,7 @@ impl OutputPage {
     }
 
     /// Makes [`Self::next_part`] return the last `len` bytes again.
-    pub(crate) fn rewind(&mut self, len: usize) {
+    pub fn rewind(&mut self, len: usize) {
         self.offset -= len;
     }
 }

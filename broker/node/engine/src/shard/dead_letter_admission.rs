@@ -6,9 +6,10 @@
 
 use tokio::time::Instant;
 use warren_budget::MemoryLevel;
-use warren_core::dead_letter::Demand;
+use warren_resources::limits::DEAD_LETTER_SPACE_SHARE;
+use warren_session::dead_letter::Demand;
 
-use crate::limits::{DEAD_LETTER_MEMORY_INTERVAL, DEAD_LETTER_SPACE_SHARE, LARGE_FANOUT_BYTES};
+use crate::limits::{DEAD_LETTER_MEMORY_INTERVAL, LARGE_FANOUT_BYTES};
 
 /// Memory that ordinary dead letters may always add per interval, up to the hard stop.
 const MIN_GROWTH_BYTES: u64 = 16 << 10;

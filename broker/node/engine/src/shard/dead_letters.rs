@@ -10,35 +10,35 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::info;
-use warren_core::dead_letter::{DeadLetterRouter, Demand, RouterContext};
-use warren_core::limits::ROUTING_COST_OF_TURN;
-use warren_core::queue::Event;
-use warren_core::topology::Topology;
-use warren_core::{ConnectionId, ShardId};
+use warren_model::{ConnectionId, ShardId};
 use warren_platform::random::random;
+use warren_queue::Event;
+use warren_resources::alarms::Alarms;
+use warren_session::dead_letter::{DeadLetterRouter, Demand, RouterContext};
+use warren_session::limits::ROUTING_COST_OF_TURN;
+use warren_telemetry::metrics::Metrics;
+use warren_topology::Topology;
 
 use super::dead_letter_admission::Admission;
-use crate::alarms::Alarms;
 use crate::connections::{ConnectionMessage, Connections};
 use crate::limits::{DEAD_LETTER_BATCH_BYTES, DEAD_LETTER_BATCHES_AT_ONCE};
 use crate::mailbox::inbox::{InboxSender, ShardMessage, ShardStopped};
-use crate::observability::metrics::Metrics;
 use crate::overload::stored_bytes::Access;
 use crate::overload::vhost_quotas::{Reservation, VhostQuotas};
 
 /// The parts of the node that the task uses.
-pub(crate) struct DeadLetterHandles {
-    pub(crate) topology: Arc<ArcSwap<Topology>>,
+pub struct DeadLetterHandles {
+    pub topology: Arc<ArcSwap<Topology>>,
     /// The shards' inboxes by shard number.
-    pub(crate) shards: Vec<InboxSender>,
-    pub(crate) connections: Arc<Connections>,
-    pub(crate) alarms: Arc<Alarms>,
-    pub(crate) quotas: Arc<VhostQuotas>,
-    pub(crate) metrics: Metrics,
+    pub shards: Vec<InboxSender>,
+    pub connections: Arc<Connections>,
+    pub alarms: Arc<Alarms>,
+    pub quotas: Arc<VhostQuotas>,
+    pub metrics: Metrics,
 }
 
 /// The task with its channels.
-pub(crate) struct DeadLetterTask {
+pub struct DeadLetterTask {
     router: DeadLetterRouter,
     events: UnboundedReceiver<ConnectionMessage>,
     handles: DeadLetterHandles,
@@ -53,10 +53,7 @@ pub(crate) struct DeadLetterTask {
 
 impl DeadLetterTask {
     /// Registers the task, so that shards can send events to it.
-    pub(crate) fn new(
-        handles: DeadLetterHandles,
-        disk_allowance: watch::Receiver<Option<u64>>,
-    ) -> Self {
+    pub fn new(handles: DeadLetterHandles, disk_allowance: watch::Receiver<Option<u64>>) -> Self {
         let events = handles
             .connections
             .insert(ConnectionId::NODE, None)
@@ -74,7 +71,7 @@ impl DeadLetterTask {
     }
 
     /// Runs until the shards stop.
-    pub(crate) async fn run(mut self) {
+    pub async fn run(mut self) {
         let mut messages = Vec::with_capacity(DEAD_LETTER_BATCHES_AT_ONCE);
         while self
             .events

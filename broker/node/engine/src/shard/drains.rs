@@ -10,13 +10,13 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::info;
-use warren_core::queue::DrainScope;
-use warren_core::topology::{QueueSelector, Topology};
-use warren_core::{ConnectionId, QueueId};
+use warren_model::{ConnectionId, QueueId};
+use warren_net::client_id::ClientId;
+use warren_queue::DrainScope;
+use warren_topology::{QueueSelector, Topology};
 
 use crate::connections::Connections;
 use crate::limits::DRAINS;
-use crate::network::client_id::ClientId;
 use crate::statistics::Statistics;
 
 /// The drained clients. A connection is drained if its pod or its address is.
@@ -80,7 +80,7 @@ pub enum DrainError {
 }
 
 impl Drains {
-    pub(crate) fn new(
+    pub fn new(
         topology: Arc<ArcSwap<Topology>>,
         connections: Arc<Connections>,
         statistics: Arc<Statistics>,
@@ -185,7 +185,7 @@ impl Drains {
 
     /// Adds a new connection to the drains of its address or pod. Must be called before the
     /// connection sends anything to a shard.
-    pub(crate) fn joined(&self, connection: ConnectionId, client: &ClientId) {
+    pub fn joined(&self, connection: ConnectionId, client: &ClientId) {
         for drain in self.by_client.lock().get_mut(client).into_iter().flatten() {
             drain.connections.insert(connection);
             self.statistics

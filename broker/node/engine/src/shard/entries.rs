@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use warren_core::ShardId;
-use warren_core::command::{Entry, PendingLinks};
+use warren_model::ShardId;
+use warren_model::command::{Entry, PendingLinks};
 use warren_replication::RecordId;
 use warren_storage::{Kind, LogHandle, Record, RecordError, Tag};
 
@@ -36,7 +36,7 @@ pub(crate) enum WaitingEntry {
 }
 
 /// Sends the entries of a shard to the log, and counts those that are not committed.
-pub(crate) struct Entries {
+pub struct Entries {
     shard: ShardId,
     log: LogHandle,
     pending_links: Arc<Mutex<PendingLinks>>,
@@ -49,7 +49,7 @@ pub(crate) struct Entries {
 
 impl Entries {
     /// `committed`: the shard's last record in the log.
-    pub(crate) fn new(shard: ShardId, committed: RecordId, log: &NodeLog) -> Self {
+    pub fn new(shard: ShardId, committed: RecordId, log: &NodeLog) -> Self {
         Self {
             shard,
             log: log.writer.handle(),

@@ -2,9 +2,9 @@
 //! message log, and events to connections.
 
 mod dead_letter_admission;
-pub(crate) mod dead_letters;
+pub mod dead_letters;
 pub mod drains;
-pub(crate) mod entries;
+pub mod entries;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
@@ -15,17 +15,18 @@ use arc_swap::ArcSwap;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tracing::{error, info, warn};
-use warren_core::ShardId;
-use warren_core::queue::{Flushed, Shard, ShardInput, ShardOutput};
-use warren_core::topology::Topology;
+use warren_model::ShardId;
 use warren_platform::logging;
 use warren_platform::timer::Timer;
+use warren_queue::{Flushed, Shard, ShardInput, ShardOutput};
 use warren_replication::{Member, SharedMember};
+use warren_resources::alarms::{AlarmSet, Alarms};
+use warren_resources::clock::Clock;
+use warren_resources::clock::downtime::Downtime;
 use warren_storage::{AppendedRecord, Kind};
+use warren_telemetry::metrics::Metrics;
+use warren_topology::Topology;
 
-use crate::alarms::{AlarmSet, Alarms};
-use crate::clock::Clock;
-use crate::clock::downtime::Downtime;
 use crate::connections::Connections;
 use crate::consensus::Consensus;
 use crate::limits::{
@@ -39,7 +40,6 @@ use crate::mailbox::signal::{
 use crate::node_log::body_reader::LogBodyReader;
 use crate::node_log::damage_report::DamageReport;
 use crate::node_log::log::{NodeLog, location};
-use crate::observability::metrics::Metrics;
 use crate::overload::large_messages::Reservations;
 use crate::overload::vhost_quotas::VhostQuotas;
 use crate::paging::{Paging, PagingState};
@@ -47,7 +47,7 @@ use crate::shard::entries::{Entries, SendError, WaitingEntry};
 use crate::statistics::Statistics;
 
 /// A shard with its log, its channels and its timers.
-pub(crate) struct ShardTask {
+pub struct ShardTask {
     id: ShardId,
     shard: Shard,
     entries: Entries,
@@ -98,36 +98,36 @@ pub(crate) struct ShardTask {
 }
 
 /// The parts of a shard task that belong to this shard alone.
-pub(crate) struct ShardParts {
-    pub(crate) id: ShardId,
-    pub(crate) shard: Shard,
-    pub(crate) entries: Entries,
-    pub(crate) inputs: Inbox,
-    pub(crate) signals: mpsc::UnboundedReceiver<ShardSignal>,
+pub struct ShardParts {
+    pub id: ShardId,
+    pub shard: Shard,
+    pub entries: Entries,
+    pub inputs: Inbox,
+    pub signals: mpsc::UnboundedReceiver<ShardSignal>,
     /// Passes the results of queue deletions to the metadata task.
-    pub(crate) deletions: Deletions,
-    pub(crate) paging: Arc<Paging>,
+    pub deletions: Deletions,
+    pub paging: Arc<Paging>,
 }
 
 /// The parts of the node that all shard tasks use.
-pub(crate) struct ShardHandles {
-    pub(crate) topology: Arc<ArcSwap<Topology>>,
-    pub(crate) metadata: MetadataHandle,
-    pub(crate) connections: Arc<Connections>,
-    pub(crate) alarms: Arc<Alarms>,
-    pub(crate) clock: Clock,
-    pub(crate) downtime: Downtime,
-    pub(crate) statistics: Arc<Statistics>,
-    pub(crate) metrics: Metrics,
-    pub(crate) damage: DamageReport,
+pub struct ShardHandles {
+    pub topology: Arc<ArcSwap<Topology>>,
+    pub metadata: MetadataHandle,
+    pub connections: Arc<Connections>,
+    pub alarms: Arc<Alarms>,
+    pub clock: Clock,
+    pub downtime: Downtime,
+    pub statistics: Arc<Statistics>,
+    pub metrics: Metrics,
+    pub damage: DamageReport,
     /// Counts the copies that queues of subscribers reject.
-    pub(crate) quotas: Arc<VhostQuotas>,
+    pub quotas: Arc<VhostQuotas>,
     /// The setting `claim_timeout_ms`.
-    pub(crate) claim_timeout_ms: u64,
+    pub claim_timeout_ms: u64,
 }
 
 impl ShardTask {
-    pub(crate) fn new(parts: ShardParts, log: &NodeLog, handles: &ShardHandles) -> Self {
+    pub fn new(parts: ShardParts, log: &NodeLog, handles: &ShardHandles) -> Self {
         let ShardParts {
             id,
             mut shard,
@@ -179,7 +179,7 @@ impl ShardTask {
     }
 
     /// Runs until the node drops the sending ends or the log stops.
-    pub(crate) async fn run(mut self) {
+    pub async fn run(mut self) {
         let mut output = ShardOutput::default();
         let mut messages = Vec::with_capacity(SHARD_BATCHES_AT_ONCE);
         // Messages may have expired while the node was down.

@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
-use warren_core::session::ExchangeCounts;
-use warren_core::topology::Topology;
+use warren_session::ExchangeCounts;
+use warren_topology::Topology;
 
 /// Messages published to an exchange and message copies routed to queues, since the exchange was
 /// created or the process started.
@@ -23,7 +23,7 @@ pub type ExchangeName = (Arc<str>, Arc<str>);
 
 /// Counters of all exchanges with traffic.
 #[derive(Debug, Default)]
-pub(crate) struct Exchanges(Mutex<HashMap<ExchangeName, Entry>>);
+pub struct Exchanges(Mutex<HashMap<ExchangeName, Entry>>);
 
 #[derive(Debug, Default)]
 struct Entry {
@@ -34,7 +34,7 @@ struct Entry {
 
 impl Exchanges {
     /// Adds the counts of a session.
-    pub(crate) fn add(&self, vhost: &Arc<str>, counts: Vec<ExchangeCounts>) {
+    pub fn add(&self, vhost: &Arc<str>, counts: Vec<ExchangeCounts>) {
         if counts.is_empty() {
             return;
         }

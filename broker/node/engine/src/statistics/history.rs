@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use warren_core::queue::QueueCounters;
 use warren_platform::wall_clock::wall_clock_ms;
+use warren_queue::QueueCounters;
 
 use super::{Rates, Statistics};
 use crate::limits::HISTORY_SAMPLES;

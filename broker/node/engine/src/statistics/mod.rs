@@ -6,7 +6,7 @@
 
 pub mod exchange;
 pub mod history;
-pub(crate) mod node;
+pub mod node;
 pub mod queue_history;
 mod rates;
 pub mod resources;
@@ -21,23 +21,20 @@ use arc_swap::ArcSwap;
 use futures::future::join_all;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Notify, oneshot};
-use warren_core::queue::{
+use warren_model::{ConnectionId, ConsumerKey, QueueId, ShardId};
+use warren_queue::{
     ConsumerStatistics, Delivery, DrainScope, PeekRange, QueueFilter, QueueSample, QueueStatistics,
     ShardSummary,
 };
-use warren_core::session::{
-    ChannelCounters, ChannelStatistics, SessionStatistics, SubscriberStatistics,
-};
-use warren_core::topology::{QueueRecord, Topology};
-use warren_core::{ConnectionId, ConsumerKey, QueueId, ShardId};
+use warren_session::{ChannelCounters, ChannelStatistics, SessionStatistics, SubscriberStatistics};
+use warren_telemetry::metrics::{Metrics, Traffic};
+use warren_topology::{QueueRecord, Topology};
 
 use crate::connections::Connections;
 use crate::connections::info::{ConnectionInfo, MeterReading};
 #[cfg(doc)]
 use crate::limits::SAMPLE_INTERVAL;
-use crate::mailbox::signal::ShardReport;
-use crate::mailbox::signal::ShardSignal;
-use crate::observability::metrics::{Metrics, Traffic};
+use crate::mailbox::signal::{ShardReport, ShardSignal};
 use exchange::{ExchangeCounters, ExchangeName, Exchanges};
 use history::History;
 use node::NodeProbe;
@@ -45,7 +42,7 @@ use queue_history::QueueHistory;
 use sessions::{Descriptions, SessionCache};
 use watch::Watchers;
 
-pub(crate) use rates::sample;
+pub use rates::sample;
 pub use rates::{QueueNames, Rates};
 
 /// Collects statistics and samples rates.
@@ -64,7 +61,7 @@ pub struct Statistics {
     pub queue_history: QueueHistory,
     probe: NodeProbe,
     metrics: Metrics,
-    pub(crate) exchanges: Exchanges,
+    pub exchanges: Exchanges,
     sessions: SessionCache,
 }
 
@@ -144,7 +141,7 @@ impl HeldMessages {
 
 impl Statistics {
     /// Creates the collector. `signals` holds the shards' channels, with the metadata shard first.
-    pub(crate) fn new(
+    pub fn new(
         topology: Arc<ArcSwap<Topology>>,
         connections: Arc<Connections>,
         signals: Vec<UnboundedSender<ShardSignal>>,
@@ -205,7 +202,7 @@ impl Statistics {
     }
 
     /// Returns the ids of the shards with queues.
-    pub(crate) fn shard_ids(&self) -> impl Iterator<Item = ShardId> + use<> {
+    pub fn shard_ids(&self) -> impl Iterator<Item = ShardId> + use<> {
         (1..self.signals.len() as u16).map(ShardId)
     }
 
@@ -215,7 +212,7 @@ impl Statistics {
     }
 
     /// Returns the totals of each shard. The metadata comes first.
-    pub(crate) async fn shards(&self) -> Vec<ShardReport> {
+    pub async fn shards(&self) -> Vec<ShardReport> {
         join_all(
             self.signals
                 .iter()
@@ -228,7 +225,7 @@ impl Statistics {
     }
 
     /// Returns the selected queues of one shard by id. See [`Self::queues`].
-    pub(crate) async fn queues_of(
+    pub async fn queues_of(
         &self,
         shard: ShardId,
         topology: &Topology,
@@ -477,7 +474,7 @@ fn subscribers(
 }
 
 /// Returns the sum of all shards.
-pub(crate) fn sum(shards: &[ShardReport]) -> ShardSummary {
+pub fn sum(shards: &[ShardReport]) -> ShardSummary {
     let mut sum = ShardSummary::default();
     shards.iter().for_each(|shard| sum.add(&shard.summary));
     sum
@@ -494,7 +491,7 @@ async fn ask<T>(
 
 impl QueueReport {
     /// Returns the number of messages stored in the message log.
-    pub(crate) fn persistent_messages(&self) -> u64 {
+    pub fn persistent_messages(&self) -> u64 {
         let QueueStatistics {
             messages,
             memory_messages,

@@ -33,17 +33,17 @@ pub struct NodeReport {
     /// Maximum number of open files and sockets.
     pub files_max: u64,
     /// Time since the process started.
-    pub(crate) uptime: Duration,
+    pub uptime: Duration,
     /// Start time in Unix seconds.
     pub(crate) started_at: u64,
     /// Number of message log segments.
-    pub(crate) log_segments: u64,
+    pub log_segments: u64,
     /// Total size of the message log segments.
-    pub(crate) log_bytes: u64,
+    pub log_bytes: u64,
 }
 
 impl NodeProbe {
-    pub(crate) fn new(
+    pub fn new(
         retention: Retention<FileDisk>,
         disk_reserve: u64,
         started: std::time::Instant,

@@ -6,8 +6,8 @@
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
-use warren_core::QueueId;
-use warren_core::queue::QueueSample;
+use warren_model::QueueId;
+use warren_queue::QueueSample;
 
 use super::Rates;
 use crate::limits::{HISTORY_SAMPLES, QUEUE_HISTORY_SAMPLES};

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
-use warren_core::queue::{QueueFilter, QueueSample};
-use warren_core::session::{ChannelCounters, SessionStatistics};
-use warren_core::{ConnectionId, QueueId};
+use warren_model::{ConnectionId, QueueId};
+use warren_queue::{QueueFilter, QueueSample};
+use warren_session::{ChannelCounters, SessionStatistics};
+use warren_telemetry::metrics::Traffic;
 
 use super::Statistics;
 use super::exchange::{ExchangeCounters, ExchangeName};
 use crate::connections::info::MeterReading;
 use crate::limits::SAMPLE_INTERVAL;
-use crate::observability::metrics::Traffic;
 
 /// Names of queues by virtual host.
 pub type QueueNames = HashMap<Arc<str>, BTreeSet<Arc<str>>>;
@@ -26,7 +26,7 @@ pub struct Rates {
     /// The activity of queues.
     pub queues: HashMap<QueueId, QueueSample>,
     /// The queues that had undeliverable dead letters at the end of the interval.
-    pub(crate) undeliverable_dead_letters: Arc<QueueNames>,
+    pub undeliverable_dead_letters: Arc<QueueNames>,
     /// Traffic in bytes. 0 for a connection that began in the interval.
     pub(crate) connections: HashMap<ConnectionId, MeterReading>,
     /// The activity of channels, by connection and channel number.
@@ -71,7 +71,7 @@ impl PreviousSample {
 
 /// Samples every [`SAMPLE_INTERVAL`] and never returns. On an idle node, a sample only reads a few
 /// flags and wakes no task.
-pub(crate) async fn sample(statistics: Arc<Statistics>) {
+pub async fn sample(statistics: Arc<Statistics>) {
     let mut interval = interval_at(Instant::now() + SAMPLE_INTERVAL, SAMPLE_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut before = PreviousSample::default();

@@ -1,9 +1,9 @@
 //! A node's resource usage as shown in the management API. Followers report theirs to the leader.
 
 use serde::{Deserialize, Serialize};
+use warren_net::port::ListeningPort;
 
 use super::node::NodeReport;
-use crate::network::port::ListeningPort;
 
 /// The resources of one node. Sizes are in bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
-use warren_core::ConnectionId;
-use warren_core::session::{ConnectionState, SessionStatistics};
+use warren_model::ConnectionId;
+use warren_session::{ConnectionState, SessionStatistics};
 
 use crate::connections::{ConnectionCommand, Connections};
 use crate::limits::{DESCRIBE_TIMEOUT, DESCRIPTION_LIFETIME};
@@ -139,7 +139,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use tokio::time::{advance, pause};
-    use warren_core::session::Session;
+    use warren_session::Session;
 
     use super::*;
     use crate::connections::ConnectionInbox;
@@ -163,8 +163,12 @@ mod tests {
                     continue;
                 };
                 count.fetch_add(1, Ordering::Relaxed);
-                let statistics =
-                    Session::new(ConnectionId(1), warren_core::Instant(0)).statistics();
+                let statistics = Session::new(
+                    ConnectionId(1),
+                    warren_model::Instant(0),
+                    warren_session::SessionOptions::default(),
+                )
+                .statistics();
                 let _ = reply.send(SessionStatistics {
                     state: ConnectionState::Running,
                     ..statistics
@@ -222,7 +226,14 @@ mod tests {
                 let ConnectionCommand::Describe(reply) = order else {
                     continue;
                 };
-                let _ = reply.send(Session::new(id, warren_core::Instant(0)).statistics());
+                let _ = reply.send(
+                    Session::new(
+                        id,
+                        warren_model::Instant(0),
+                        warren_session::SessionOptions::default(),
+                    )
+                    .statistics(),
+                );
             }
         };
         let (first, ()) = futures::future::join(sessions.recent([id]), has_replied).await;
@@ -252,7 +263,14 @@ mod tests {
                     let ConnectionCommand::Describe(reply) = order else {
                         continue;
                     };
-                    let _ = reply.send(Session::new(id, warren_core::Instant(0)).statistics());
+                    let _ = reply.send(
+                        Session::new(
+                            id,
+                            warren_model::Instant(0),
+                            warren_session::SessionOptions::default(),
+                        )
+                        .statistics(),
+                    );
                 }
             };
             assert_eq!(

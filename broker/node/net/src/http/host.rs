@@ -46,7 +46,7 @@ pub fn is_local(headers: &HeaderMap) -> bool {
 
 /// Refuses DNS rebinding requests from a browser on this host or behind `kubectl port-forward`. The
 /// metrics port needs no login, and its responses contain queue names.
-pub(crate) fn refuse_web_pages(router: Router) -> Router {
+pub fn refuse_web_pages(router: Router) -> Router {
     router.layer(from_fn(async |request: Request, next: Next| -> Response {
         let client = request.extensions().get::<ConnectInfo<ClientAddress>>();
         let is_from_here = client.is_some_and(|client| client.0.address.ip().is_loopback());

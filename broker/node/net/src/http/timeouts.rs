@@ -9,8 +9,7 @@ use futures::future::BoxFuture;
 use hyper::body::{Body, Frame, SizeHint};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
-
-use crate::clock::lease::Lease;
+use warren_resources::clock::lease::Lease;
 
 /// A stream or request body with a time limit. A stream fails if its client reads no bytes for that
 /// time. A body fails if it is incomplete after that time.

@@ -16,7 +16,7 @@ use crate::limits::CERTIFICATE_USER_BYTES;
 
 /// The names in a client's certificate, which TLS has verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct CertificateNames {
+pub struct CertificateNames {
     /// The subject in the format of RFC 4514, most specific part first.
     pub(crate) subject: String,
     /// The issuer in the same format.
@@ -36,7 +36,7 @@ enum AlternativeName {
 
 /// The reason why a client cannot log in with its certificate.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum NameError {
+pub enum NameError {
     #[error("the client's certificate has no {0}, which tls.login_from selects as the user name")]
     Missing(CertificateLogin),
     #[error("the client's certificate has several common names; a login needs exactly one")]
@@ -49,7 +49,7 @@ pub(crate) enum NameError {
 
 impl CertificateNames {
     /// Returns the names in a connection's client certificate, if the client has sent one.
-    pub(crate) fn of(connection: &CommonState) -> Option<Arc<Self>> {
+    pub fn of(connection: &CommonState) -> Option<Arc<Self>> {
         let certificate = connection.peer_certificates()?.first()?;
         let names = Self::read(certificate);
         names
@@ -96,7 +96,7 @@ impl CertificateNames {
     ///
     /// # Errors
     /// Fails if the name is missing or not a valid user name, or if there are several common names to choose from.
-    pub(crate) fn user(&self, from: CertificateLogin) -> Result<&str, NameError> {
+    pub fn user(&self, from: CertificateLogin) -> Result<&str, NameError> {
         let name = match from {
             CertificateLogin::SanUri => self.first(|name| matches!(name, AlternativeName::Uri(_))),
             CertificateLogin::SanDns => self.first(|name| matches!(name, AlternativeName::Dns(_))),

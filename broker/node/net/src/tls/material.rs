@@ -15,7 +15,7 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{CertRevocationListError, ServerConfig, SupportedCipherSuite};
 use sha2::{Digest, Sha256};
 use warren_config::{CipherSuite, ClientCertificates, TlsConfig, TlsVersion};
-use warren_core::Secret;
+use warren_model::Secret;
 
 use super::error::TlsError;
 use super::trust::{Authority, ClientVerifier, Trust};

@@ -14,7 +14,7 @@ mod trust;
 mod validity;
 mod version_1;
 
-pub(crate) use certificate_names::CertificateNames;
+pub use certificate_names::CertificateNames;
 pub use material::{certified_key, check_files};
-pub(crate) use reload::{ReloadableTls, TlsReloader};
-pub(crate) use stream::LimitedTls;
+pub use reload::{ReloadableTls, TlsReloader};
+pub use stream::LimitedTls;

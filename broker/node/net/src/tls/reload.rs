@@ -12,6 +12,10 @@ use tokio::time::{Instant, MissedTickBehavior, interval, interval_at};
 use tracing::{error, info, warn};
 use warren_config::{CertificateLogin, TlsConfig};
 use warren_platform::wall_clock::{rfc3339, unix_seconds};
+use warren_resources::throttling::log_sampling::LogSampler;
+use warren_resources::throttling::source_network;
+use warren_telemetry::metrics::Metrics;
+use warren_telemetry::problems::ProblemKind;
 
 use super::error::TlsError;
 use super::material::{Expiry, Material, ServerConfigs};
@@ -20,14 +24,10 @@ use super::version_1::RENEWAL;
 use crate::limits::{
     LOG_SAMPLE_INTERVAL, LOGGED_FAILURES, TLS_CLIENT_OUTPUT_BYTES, TLS_POLL_INTERVAL,
 };
-use crate::observability::metrics::Metrics;
-use crate::observability::problems::ProblemKind;
-use crate::throttling::log_sampling::LogSampler;
-use crate::throttling::source_network;
 
 /// The TLS configuration for one kind of port. A reload only affects new connections.
 #[derive(Debug)]
-pub(crate) struct ReloadableTls {
+pub struct ReloadableTls {
     current: ArcSwap<ServerConfig>,
     login_from: Option<CertificateLogin>,
     /// Samples log lines about failed handshakes, by source address.
@@ -51,7 +51,7 @@ impl ReloadableTls {
     ///
     /// # Errors
     /// As for [`LimitedTls::accept`].
-    pub(crate) async fn accept<S>(&self, stream: S) -> io::Result<LimitedTls<S>>
+    pub async fn accept<S>(&self, stream: S) -> io::Result<LimitedTls<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -61,12 +61,12 @@ impl ReloadableTls {
     }
 
     /// Returns which certificate field holds the user name, or `None` if certificate login is disabled.
-    pub(crate) fn login_from(&self) -> Option<CertificateLogin> {
+    pub fn login_from(&self) -> Option<CertificateLogin> {
         self.login_from
     }
 
     /// Logs a failed TLS handshake, sampled by source address. `error` is `None` for a timeout.
-    pub(crate) fn log_failure(&self, peer: IpAddr, error: Option<&io::Error>) {
+    pub fn log_failure(&self, peer: IpAddr, error: Option<&io::Error>) {
         if !self
             .failed
             .should_log(source_network(peer), LOGGED_FAILURES)
@@ -87,7 +87,7 @@ impl ReloadableTls {
     }
 
     /// Logs how many failed handshakes were suppressed by sampling.
-    pub(crate) fn log_suppressed(&self) {
+    pub fn log_suppressed(&self) {
         for suppressed in self.failed.take_suppressed() {
             let source = suppressed.cause.map(tracing::field::display);
             warn!(
@@ -127,7 +127,7 @@ fn has_old_certificate(error: &io::Error) -> bool {
 /// Polls every [`TLS_POLL_INTERVAL`] and compares digests, because Kubernetes updates a mounted Secret by swapping a symlink,
 /// which makes modification times unreliable. If a file is invalid, the old configuration stays in use until a later poll
 /// succeeds.
-pub(crate) struct TlsReloader {
+pub struct TlsReloader {
     config: Arc<TlsConfig>,
     amqps: Arc<ReloadableTls>,
     https: Arc<ReloadableTls>,
@@ -151,7 +151,7 @@ impl TlsReloader {
     ///
     /// # Errors
     /// A file cannot be read or has invalid contents.
-    pub(crate) fn load(config: TlsConfig, metrics: Metrics) -> Result<Self, TlsError> {
+    pub fn load(config: TlsConfig, metrics: Metrics) -> Result<Self, TlsError> {
         let material = Material::read(&config)?;
         let (server_configs, rejected) = match material
             .server_configs(&config, Some(SystemTime::now()))
@@ -185,17 +185,17 @@ impl TlsReloader {
     }
 
     /// Returns the TLS configuration of AMQP ports.
-    pub(crate) fn amqps(&self) -> Arc<ReloadableTls> {
+    pub fn amqps(&self) -> Arc<ReloadableTls> {
         Arc::clone(&self.amqps)
     }
 
     /// Returns the TLS configuration of HTTP ports.
-    pub(crate) fn https(&self) -> Arc<ReloadableTls> {
+    pub fn https(&self) -> Arc<ReloadableTls> {
         Arc::clone(&self.https)
     }
 
     /// Reloads changed files and logs the counts of failed handshakes. Never returns.
-    pub(crate) async fn watch(mut self) {
+    pub async fn watch(mut self) {
         let mut polls = interval(TLS_POLL_INTERVAL);
         // Skip the immediate first tick, since there is nothing to log yet.
         let mut summaries = interval_at(Instant::now() + LOG_SAMPLE_INTERVAL, LOG_SAMPLE_INTERVAL);

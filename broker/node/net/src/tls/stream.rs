@@ -19,7 +19,7 @@ use crate::limits::{HANDSHAKE_BYTES, TLS_RECORD_BYTES, TLS_SESSION_MEMORY};
 const ENCRYPTED_RECORD_BYTES: usize = 5 + TLS_RECORD_BYTES + 2_048;
 
 /// A TLS stream after its handshake.
-pub(crate) struct LimitedTls<S> {
+pub struct LimitedTls<S> {
     /// Boxed to keep connection futures small.
     stream: Box<TlsStream<Transport<S>>>,
     /// An error that followed the data returned by the last read. The next read reports it.
@@ -38,13 +38,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> LimitedTls<S> {
     ///
     /// # Errors
     /// Fails if the handshake fails or the peer sends more than [`HANDSHAKE_BYTES`] during it.
-    pub(crate) async fn accept(config: Arc<ServerConfig>, stream: S) -> io::Result<Self> {
+    pub async fn accept(config: Arc<ServerConfig>, stream: S) -> io::Result<Self> {
         let handshake = TlsAcceptor::from(config).accept(Transport::new(stream));
         Ok(Self::new(handshake.await?.into()))
     }
 
     /// Performs the client side of the handshake with the server `name`. See [`Self::accept`].
-    pub(crate) async fn connect(
+    pub async fn connect(
         config: Arc<ClientConfig>,
         name: ServerName<'static>,
         stream: S,
@@ -78,7 +78,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> LimitedTls<S> {
     }
 
     /// Returns the results of the handshake.
-    pub(crate) fn state(&self) -> &CommonState {
+    pub fn state(&self) -> &CommonState {
         self.stream.get_ref().1
     }
 

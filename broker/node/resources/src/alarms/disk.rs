@@ -17,14 +17,14 @@ use crate::limits::{DEAD_LETTER_SPACE_SHARE, SPACE_INTERVAL};
 
 /// The volume of a follower. Sizes are in bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct FollowerVolume {
+pub struct FollowerVolume {
     /// The name of the follower.
-    pub(crate) node: String,
+    pub node: String,
     /// Size of the follower's message log plus its free space. Unlike the free space alone, this
     /// stays valid between reports.
-    pub(crate) capacity: u64,
+    pub capacity: u64,
     /// Free space below which the alarm is raised.
-    pub(crate) reserve: u64,
+    pub reserve: u64,
 }
 
 /// Returns the smallest follower volume that is needed for a majority.
@@ -32,7 +32,7 @@ type NeededVolume = Box<dyn Fn() -> Option<FollowerVolume> + Send + Sync>;
 
 /// Measures the free disk space and sets the disk alarm. Clones share their state.
 #[derive(Clone)]
-pub(crate) struct DiskMonitor {
+pub struct DiskMonitor {
     retention: Retention<FileDisk>,
     /// Free bytes below which the alarm is raised.
     reserve: u64,
@@ -46,7 +46,7 @@ pub(crate) struct DiskMonitor {
 }
 
 impl DiskMonitor {
-    pub(crate) fn new(retention: Retention<FileDisk>, reserve: u64, alarms: Arc<Alarms>) -> Self {
+    pub fn new(retention: Retention<FileDisk>, reserve: u64, alarms: Arc<Alarms>) -> Self {
         Self {
             retention,
             reserve,
@@ -59,24 +59,24 @@ impl DiskMonitor {
 
     /// Subscribes to the bytes of dead letters that may be routed in the next [`SPACE_INTERVAL`].
     /// The value is `None` while there is enough space to need no limit.
-    pub(crate) fn dead_letter_bytes(&self) -> watch::Receiver<Option<u64>> {
+    pub fn dead_letter_bytes(&self) -> watch::Receiver<Option<u64>> {
         self.dead_letter_bytes.subscribe()
     }
 
     /// Includes the followers' volumes in the alarm.
-    pub(crate) fn watch_followers(&self, needed_volume: NeededVolume) {
+    pub fn watch_followers(&self, needed_volume: NeededVolume) {
         // A process becomes leader at most once.
         let _ = self.needed_volume.set(needed_volume);
     }
 
     /// Sets whether the log is waiting for disk space.
-    pub(crate) fn set_log_waits(&self, waits: bool) {
+    pub fn set_log_waits(&self, waits: bool) {
         self.log_waits.store(waits, Ordering::Relaxed);
         self.measure();
     }
 
     /// Measures the free space. Blocks for one `statvfs`.
-    pub(crate) fn measure(&self) {
+    pub fn measure(&self) {
         self.measure_and_renew(false);
     }
 
@@ -137,7 +137,7 @@ impl DiskMonitor {
 
     /// Returns how much the message log can grow while staying one reserve clear of the alarm.
     /// Blocks for one `statvfs`.
-    pub(crate) fn spare_bytes(&self) -> u64 {
+    pub fn spare_bytes(&self) -> u64 {
         let own = self.own_level().map_or(0, DiskLevel::spare_bytes);
         match self.follower_level() {
             Some((_, of_follower)) => own.min(of_follower.spare_bytes()),
@@ -146,7 +146,7 @@ impl DiskMonitor {
     }
 
     /// Returns the space available on every volume needed to commit. Blocks for one `statvfs`.
-    pub(crate) fn common_space(&self) -> io::Result<Space> {
+    pub fn common_space(&self) -> io::Result<Space> {
         let mut space = self.retention.space()?;
         if let Some((follower, level)) = self.follower_level() {
             space.available = space.available.min(level.free);
@@ -192,7 +192,7 @@ impl DiskMonitor {
 
     /// Measures the free space at regular intervals and never returns. During an alarm, each
     /// measurement also requests a checkpoint, which deletes the segments of consumed messages.
-    pub(crate) async fn run(self, request_checkpoint: impl Fn()) {
+    pub async fn run(self, request_checkpoint: impl Fn()) {
         let mut interval = tokio::time::interval(SPACE_INTERVAL);
         loop {
             interval.tick().await;
@@ -215,7 +215,7 @@ impl DiskLevel {
     }
 
     /// Returns the free bytes beyond twice the reserve.
-    pub(crate) fn spare_bytes(self) -> u64 {
+    pub fn spare_bytes(self) -> u64 {
         self.free.saturating_sub(self.reserve.saturating_mul(2))
     }
 }
@@ -226,27 +226,18 @@ impl DiskLevel {
 /// that free disk space. They are rate-limited, because a routed message uses space in both places
 /// until a checkpoint deletes the old one. The last quarter of the reserve stays free, so that the
 /// message log can always start another segment.
-fn dead_letter_allowance(available: u64, reserve: u64) -> u64 {
+pub fn dead_letter_allowance(available: u64, reserve: u64) -> u64 {
     available.saturating_sub(reserve / 4) / DEAD_LETTER_SPACE_SHARE
 }
 
 #[cfg(test)]
 mod tests {
-    use warren_config::LogConfig;
     use warren_storage::{Log, Options};
+    use warren_telemetry::metrics::Metrics;
 
     use super::*;
-    use crate::limits::SHARDS;
-    use crate::node_log::sizes::LogSizes;
-    use crate::observability::metrics::Metrics;
 
     const MIB: u64 = 1 << 20;
-
-    /// Returns how many bytes may already be accepted but not yet written when the alarm is raised.
-    fn accepted_bytes(bounds: &LogSizes) -> u64 {
-        let shards = usize::from(SHARDS.get()) * (bounds.waiting_bytes + bounds.inbox_bytes);
-        (bounds.queue_bytes + shards) as u64
-    }
 
     #[test]
     fn alarm_is_on_while_less_than_the_reserve_is_free() {
@@ -257,47 +248,6 @@ mod tests {
         for (reserve, is_on) in [(u64::MAX / 2, true), (1, false)] {
             DiskMonitor::new(log.retention(), reserve, Arc::clone(&alarms)).measure();
             assert_eq!(alarms.current().disk().is_some(), is_on, "{reserve}");
-        }
-    }
-
-    #[test]
-    fn accepted_messages_fit_into_half_of_the_reserve() {
-        let bounds = LogSizes::new(&LogConfig::default(), 64 << 20, u64::MAX);
-        assert_eq!(
-            (bounds.segment_bytes, bounds.reserve_bytes),
-            (1 << 20, 8 << 20)
-        );
-        for power in 26..42 {
-            let bounds = LogSizes::new(&LogConfig::default(), 1 << power, u64::MAX);
-            assert!(
-                accepted_bytes(&bounds) <= bounds.reserve_bytes / 2,
-                "{bounds:?}"
-            );
-        }
-    }
-
-    #[test]
-    fn accepted_messages_leave_space_for_dead_letters() {
-        for volume in (26..42).flat_map(|power| [1 << power, 3 << (power - 1)]) {
-            let bounds = LogSizes::new(&LogConfig::default(), volume, u64::MAX);
-            let reserve = bounds.reserve_bytes;
-            let segment = u64::from(bounds.segment_bytes);
-            let left = reserve - accepted_bytes(&bounds) - segment;
-            assert!(
-                dead_letter_allowance(left, reserve) >= segment / 8,
-                "{bounds:?}"
-            );
-        }
-    }
-
-    #[test]
-    fn dead_letters_stop_before_the_log_lacks_space_for_a_segment() {
-        for power in 26..42 {
-            let bounds = LogSizes::new(&LogConfig::default(), 1 << power, u64::MAX);
-            let reserve = bounds.reserve_bytes;
-            assert!(u64::from(bounds.segment_bytes) + reserve / 8 <= reserve / 4);
-            assert_eq!(dead_letter_allowance(reserve / 4, reserve), 0);
-            assert!(dead_letter_allowance(reserve / 4 + 8, reserve) > 0);
         }
     }
 

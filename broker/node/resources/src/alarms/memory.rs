@@ -31,7 +31,7 @@ const RESIDENT_FIELD: usize = 1;
 const SHARED_FIELD: usize = 2;
 
 /// Measures the process's memory and sets the memory alarm.
-pub(crate) struct MemoryMonitor {
+pub struct MemoryMonitor {
     alarms: Arc<Alarms>,
     watermark: MemoryWatermark,
     /// The size of the socket buffers, which another thread measures.
@@ -55,7 +55,7 @@ impl MemoryMonitor {
     ///
     /// # Errors
     /// The memory limit or the memory usage can't be read.
-    pub(crate) fn new(
+    pub fn new(
         alarms: Arc<Alarms>,
         watermark: MemoryWatermark,
         sockets: &'static AtomicU64,
@@ -98,7 +98,7 @@ impl MemoryMonitor {
     }
 
     /// Measures at regular intervals, and calls `measured` each time. Never returns.
-    pub(crate) async fn run(mut self, mut measured: impl FnMut()) {
+    pub async fn run(mut self, mut measured: impl FnMut()) {
         let mut measurements = 0_u32;
         let mut has_failed = false;
         loop {
@@ -221,7 +221,7 @@ impl MemoryMonitor {
 ///
 /// # Errors
 /// `/proc` is not mounted.
-pub(crate) fn resident_bytes() -> io::Result<u64> {
+pub fn resident_bytes() -> io::Result<u64> {
     let page_bytes = rustix::param::page_size() as u64;
     read_resident_bytes(&File::open("/proc/self/statm")?, page_bytes)
 }
@@ -230,7 +230,7 @@ pub(crate) fn resident_bytes() -> io::Result<u64> {
 ///
 /// # Errors
 /// `/proc` is not mounted.
-pub(crate) fn anonymous_bytes() -> io::Result<u64> {
+pub fn anonymous_bytes() -> io::Result<u64> {
     let statm = File::open("/proc/self/statm")?;
     let pages =
         read_pages(&statm, RESIDENT_FIELD)?.saturating_sub(read_pages(&statm, SHARED_FIELD)?);
@@ -261,7 +261,7 @@ impl Alarms {
     }
 
     /// Updates one shard's contribution to the [backlog reserve](MemoryLevel::backlog_reserve).
-    pub(crate) fn replace_backlog_reserve(&self, before: u64, now: u64) {
+    pub fn replace_backlog_reserve(&self, before: u64, now: u64) {
         let total = &self.levels.backlog_reserve;
         total.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
     }
@@ -465,7 +465,7 @@ mod tests {
     fn resident_set_of_this_process_is_measured() {
         static SOCKETS: AtomicU64 = AtomicU64::new(0);
         let alarms = Arc::new(Alarms::new(
-            crate::observability::metrics::Metrics::new().expect("names differ"),
+            warren_telemetry::metrics::Metrics::new().expect("names differ"),
         ));
         MemoryMonitor::new(alarms.clone(), MemoryWatermark::default(), &SOCKETS).expect("Linux");
         let MemoryLevel {

@@ -160,7 +160,7 @@ fn limiting_group(root: &Path) -> Option<LimitingGroup> {
 
 /// Reads the memory of socket buffers that a control group counts towards its limit.
 #[derive(Debug)]
-pub(crate) struct SocketCounter {
+pub struct SocketCounter {
     /// The group's `memory.stat`.
     statistics: PathBuf,
 }
@@ -168,7 +168,7 @@ pub(crate) struct SocketCounter {
 impl SocketCounter {
     /// Returns `None` unless socket buffers count towards the process's limit. cgroup v1 accounts
     /// for them separately.
-    pub(crate) fn find() -> Option<Self> {
+    pub fn find() -> Option<Self> {
         Self::below(Path::new("/"))
     }
 
@@ -182,7 +182,7 @@ impl SocketCounter {
     ///
     /// # Errors
     /// The statistics of the group cannot be read.
-    pub(crate) fn bytes(&self) -> std::io::Result<u64> {
+    pub fn bytes(&self) -> std::io::Result<u64> {
         let text = std::fs::read_to_string(&self.statistics)?;
         let bytes = text.lines().find_map(|line| line.strip_prefix("sock "));
         bytes.and_then(|bytes| bytes.parse().ok()).ok_or_else(|| {

@@ -14,8 +14,8 @@
 //! because their acknowledgements are what clears the alarm.
 
 mod allocator;
-pub(crate) mod disk;
-pub(crate) mod memory;
+pub mod disk;
+pub mod memory;
 pub mod memory_limit;
 
 use std::sync::Arc;
@@ -25,8 +25,7 @@ use std::time::{Duration, Instant, SystemTime};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use warren_budget::{Budget, MemoryLevel};
-
-use crate::observability::metrics::Metrics;
+use warren_telemetry::metrics::Metrics;
 
 /// The active alarms with their start times.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -51,12 +50,12 @@ impl AlarmSet {
     }
 
     /// Returns whether memory use is so high that the node does not read from publishers.
-    pub(crate) fn is_hard_stop(&self) -> bool {
+    pub fn is_hard_stop(&self) -> bool {
         self.memory.is_some() && self.hard_stop
     }
 
     /// Returns whether low-volume publishers are exempt from the active alarms.
-    pub(crate) fn spares_light_users(&self) -> bool {
+    pub fn spares_light_users(&self) -> bool {
         self.disk.is_none() && !self.is_hard_stop() && !self.is_committed
     }
 
@@ -105,7 +104,7 @@ pub struct DiskLevel {
 
 impl Alarms {
     /// Creates the state without alarms or measurements.
-    pub(crate) fn new(metrics: Metrics) -> Self {
+    pub fn new(metrics: Metrics) -> Self {
         Self {
             set: watch::Sender::new(AlarmSet::default()),
             budget: Arc::default(),
@@ -131,7 +130,7 @@ impl Alarms {
     }
 
     /// Returns the time since the last measurement of memory.
-    pub(crate) fn since_measured(&self) -> Duration {
+    pub fn since_measured(&self) -> Duration {
         self.began
             .elapsed()
             .saturating_sub(Duration::from_millis(load(&self.levels.measured_ms)))
@@ -149,7 +148,7 @@ impl Alarms {
         DiskLevel { free, reserve }
     }
 
-    pub(super) fn set_memory(&self, low: bool, hard_stop: bool) {
+    pub fn set_memory(&self, low: bool, hard_stop: bool) {
         let level = self.memory();
         self.set.send_if_modified(|set| {
             let before = *set;

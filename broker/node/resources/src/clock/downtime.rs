@@ -20,7 +20,7 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(1);
 
 /// The total downtime of this leader. Clones share their state.
 #[derive(Debug, Clone)]
-pub(crate) struct Downtime(Arc<ArcSwap<CheckIn>>);
+pub struct Downtime(Arc<ArcSwap<CheckIn>>);
 
 #[derive(Debug, Clone, Copy)]
 struct CheckIn {
@@ -31,7 +31,7 @@ struct CheckIn {
 
 impl Downtime {
     /// Starts counting. The node is down until [`Self::track`] runs.
-    pub(crate) fn start() -> Self {
+    pub fn start() -> Self {
         Self(Arc::new(ArcSwap::from_pointee(CheckIn {
             at: Instant::now(),
             total: Duration::ZERO,
@@ -41,13 +41,13 @@ impl Downtime {
     /// Returns the downtime so far in milliseconds.
     ///
     /// It is rounded up to whole seconds, so that a shard reacts to an ongoing outage only once a second.
-    pub(crate) fn millis(&self) -> u64 {
+    pub fn millis(&self) -> u64 {
         let total = self.0.load().total_at(Instant::now());
         super::millis(total).next_multiple_of(1_000)
     }
 
     /// Records that clients can reach the node whenever it holds the lease and its disk responds. Never returns.
-    pub(crate) async fn track(self, lease: Lease, log: LogHandle) {
+    pub async fn track(self, lease: Lease, log: LogHandle) {
         loop {
             // Shards stop processing acks and resume requests while their records back up, unless the cause is a full disk.
             let disk_stalls = log.unsynced_for() > Some(OVERDUE_AFTER) && !log.waits_for_space();

@@ -30,13 +30,13 @@ struct Shared {
 
 impl Lease {
     /// Sets the expiry time, which may be in the past. [`Duration::MAX`] means never.
-    pub(crate) fn set_end(&self, end: Duration) {
+    pub fn set_end(&self, end: Duration) {
         let end = u64::try_from(end.as_nanos()).unwrap_or(NO_END);
         self.store(end.max(REVOKED + 1));
     }
 
     /// Revokes the lease because this node is not the leader, and wakes everyone waiting for a renewal.
-    pub(crate) fn revoke(&self) {
+    pub fn revoke(&self) {
         self.store(REVOKED);
     }
 

@@ -1,8 +1,8 @@
 //! A node's clocks: the queue clock, the consensus clock, and the leader's lease and downtime.
 
-pub(crate) mod boot_time;
-pub(crate) mod downtime;
-pub(crate) mod lease;
+pub mod boot_time;
+pub mod downtime;
+pub mod lease;
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -46,7 +46,7 @@ pub struct Clock {
 
 /// A queue clock reading, as sent to other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ClockReading {
+pub struct ClockReading {
     unix_ms: u64,
     /// False if the sender is relaying a time that it adopted from another node.
     is_of_leader: bool,
@@ -54,7 +54,7 @@ pub(crate) struct ClockReading {
 
 impl Clock {
     /// Starts with the wall clock and the offset in `data_dir`.
-    pub(crate) fn start(data_dir: &Path) -> Self {
+    pub fn start(data_dir: &Path) -> Self {
         let offset_file = data_dir.join(OFFSET_FILE);
         let course = Course::start(Instant::now(), wall_clock_ms(), read_offset(&offset_file));
         Self {
@@ -66,7 +66,7 @@ impl Clock {
     }
 
     /// Returns the clock to use once this node serves clients. From then on, it ignores other nodes' readings.
-    pub(crate) fn lead(self) -> Self {
+    pub fn lead(self) -> Self {
         self.course.rcu(|course| Course {
             leads: true,
             ..**course
@@ -88,12 +88,12 @@ impl Clock {
     }
 
     /// Returns a reading to send to other nodes, or `None` if this node only has its own wall clock to go by.
-    pub(crate) fn reading(&self) -> Option<ClockReading> {
+    pub fn reading(&self) -> Option<ClockReading> {
         self.course.load().reading(Instant::now())
     }
 
     /// Adopts another node's reading, unless this node's time is more authoritative.
-    pub(crate) fn adopt(&self, reading: ClockReading) {
+    pub fn adopt(&self, reading: ClockReading) {
         let before_ms = self.unix_millis();
         self.course
             .rcu(|course| course.adopt(Instant::now(), reading));
@@ -103,7 +103,7 @@ impl Clock {
     }
 
     /// Periodically slews towards the wall clock and persists the offset. Never returns.
-    pub(crate) async fn follow_wall_clock(self) {
+    pub async fn follow_wall_clock(self) {
         let mut stored_ms = read_offset(&self.offset_file);
         let mut is_reported = false;
         loop {

@@ -12,7 +12,7 @@ use crate::limits::SAMPLED_CAUSES;
 ///
 /// It distinguishes [`SAMPLED_CAUSES`] causes. Events of further causes share one count.
 #[derive(Debug)]
-pub(crate) struct LogSampler<K>(Mutex<State<K>>);
+pub struct LogSampler<K>(Mutex<State<K>>);
 
 #[derive(Debug)]
 struct State<K> {
@@ -29,14 +29,14 @@ struct Count {
 
 /// The number of events of one cause that got no log line.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Suppressed<K> {
+pub struct Suppressed<K> {
     /// `None` for the shared count of the causes beyond the limit.
-    pub(crate) cause: Option<K>,
-    pub(crate) count: u64,
+    pub cause: Option<K>,
+    pub count: u64,
 }
 
 impl<K: Hash + Eq> LogSampler<K> {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self(Mutex::new(State {
             by_cause: HashMap::new(),
             other_causes: 0,
@@ -45,7 +45,7 @@ impl<K: Hash + Eq> LogSampler<K> {
 
     /// Returns true for the first `limit` events of a cause, which the caller logs. Counts the
     /// others.
-    pub(crate) fn should_log(&self, cause: K, limit: u32) -> bool {
+    pub fn should_log(&self, cause: K, limit: u32) -> bool {
         let mut state = self.0.lock();
         if state.by_cause.len() >= SAMPLED_CAUSES && !state.by_cause.contains_key(&cause) {
             state.other_causes += 1;
@@ -62,7 +62,7 @@ impl<K: Hash + Eq> LogSampler<K> {
     }
 
     /// Returns the counts of suppressed events and starts a new period.
-    pub(crate) fn take_suppressed(&self) -> Vec<Suppressed<K>> {
+    pub fn take_suppressed(&self) -> Vec<Suppressed<K>> {
         let state = std::mem::replace(
             &mut *self.0.lock(),
             State {

@@ -2,7 +2,7 @@
 //!
 //! [`permits`] limit concurrent work, [`rate_limiter`] events per second, and `log_sampling` log lines.
 
-pub(crate) mod log_sampling;
+pub mod log_sampling;
 pub mod permits;
 pub mod rate_limiter;
 
@@ -13,7 +13,7 @@ use std::num::NonZeroUsize;
 use lru::LruCache;
 
 /// Returns a cache for up to `capacity` clients. Unlike [`LruCache::new`], it allocates on demand.
-pub(crate) fn lru_cache<K: Hash + Eq, V>(capacity: usize) -> LruCache<K, V> {
+pub fn lru_cache<K: Hash + Eq, V>(capacity: usize) -> LruCache<K, V> {
     let mut cache = LruCache::unbounded();
     cache.resize(NonZeroUsize::new(capacity).unwrap_or(NonZeroUsize::MIN));
     cache
@@ -23,7 +23,7 @@ pub(crate) fn lru_cache<K: Hash + Eq, V>(capacity: usize) -> LruCache<K, V> {
 /// address.
 ///
 /// A client with one IPv6 address usually has its whole /64 network.
-pub(crate) fn source_network(peer: IpAddr) -> IpAddr {
+pub fn source_network(peer: IpAddr) -> IpAddr {
     match peer.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
         address => address,

@@ -45,7 +45,7 @@ impl<K: Hash + Eq> KeyedPermits<K> {
     }
 
     /// Waits for a permit without counting against any key's quota.
-    pub(crate) async fn acquire_for_node(&self) -> KeyedPermit {
+    pub async fn acquire_for_node(&self) -> KeyedPermit {
         KeyedPermit {
             _of_key: None,
             _of_total: acquire(Arc::clone(&self.total)).await,

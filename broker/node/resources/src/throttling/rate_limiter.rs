@@ -30,12 +30,12 @@ impl Rate {
     }
 
     /// Returns the time of the next permitted event, which may be in the past.
-    pub(crate) fn next_event_at(self, used_until: Instant) -> Instant {
+    pub fn next_event_at(self, used_until: Instant) -> Instant {
         used_until.checked_sub(self.burst).unwrap_or(used_until)
     }
 
     /// Returns the time until which the rate is used up after an event at `now`.
-    pub(crate) fn after_event(self, used_until: Instant, now: Instant) -> Instant {
+    pub fn after_event(self, used_until: Instant, now: Instant) -> Instant {
         used_until.max(now) + self.interval
     }
 }
@@ -72,13 +72,13 @@ impl<K: Hash + Eq + Clone> KeyedRateLimiter<K> {
 
 /// A byte rate limit for all connections of a user or virtual host, with a one-second burst.
 #[derive(Debug)]
-pub(crate) struct ByteRateLimiter {
+pub struct ByteRateLimiter {
     per_second: u64,
     used_until: Mutex<Instant>,
 }
 
 impl ByteRateLimiter {
-    pub(crate) fn new(per_second: u64, now: Instant) -> Self {
+    pub fn new(per_second: u64, now: Instant) -> Self {
         Self {
             per_second,
             used_until: Mutex::new(now),
@@ -90,7 +90,7 @@ impl ByteRateLimiter {
     ///
     /// One read may exceed the rest of the burst. The excess delays the next read by at most
     /// [`MAX_DEBT`].
-    pub(crate) fn consume(&self, bytes: usize, now: Instant) -> Option<Instant> {
+    pub fn consume(&self, bytes: usize, now: Instant) -> Option<Instant> {
         let mut used_until = self.used_until.lock();
         let duration = Duration::from_secs_f64(bytes as f64 / self.per_second as f64);
         *used_until = ((*used_until).max(now) + duration).min(now + BYTE_BURST + MAX_DEBT);
@@ -98,12 +98,12 @@ impl ByteRateLimiter {
     }
 
     /// Returns when reading may resume, or `None` if there is no need to wait.
-    pub(crate) fn exhausted_until(&self, now: Instant) -> Option<Instant> {
+    pub fn exhausted_until(&self, now: Instant) -> Option<Instant> {
         exhausted_until(*self.used_until.lock(), now)
     }
 
     /// Returns the bytes that may be read now.
-    pub(crate) fn available(&self, now: Instant) -> usize {
+    pub fn available(&self, now: Instant) -> usize {
         let used = self.used_until.lock().saturating_duration_since(now);
         let left = BYTE_BURST.saturating_sub(used);
         (left.as_secs_f64() * self.per_second as f64) as usize

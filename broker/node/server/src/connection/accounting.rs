@@ -6,21 +6,21 @@ use std::time::Instant;
 
 use warren_amqp::ReplyCode;
 use warren_budget::{Class, Owner};
-use warren_core::Exception;
-use warren_core::session::{ConnectionCounter, Counts, Session, SpaceAnswer, SpaceRequest};
-use warren_core::topology::{Identity, OpenConnections, SubscriberCopies};
+use warren_engine::connections::info::{ConnectionInfo, OpenedVhost};
+use warren_engine::connections::{Connections, OpenConnection};
+use warren_engine::overload::input_memory;
+use warren_engine::overload::publish_volume::PublishVolume;
+use warren_engine::overload::vhost_quotas::VhostQuota;
+use warren_model::Exception;
 use warren_platform::limits::READ_BYTES;
+use warren_session::{ConnectionCounter, Counts, Session, SpaceAnswer, SpaceRequest};
+use warren_telemetry::metrics::Traffic;
+use warren_topology::{Identity, OpenConnections, SubscriberCopies};
 
 use super::memory::{CHANNEL_BYTES, CONSUMER_BYTES, ConnectionMemory};
 use super::space::ConnectionSpace;
-use crate::amqp_server::AmqpServer;
-use crate::amqp_server::listener::HandshakeGuard;
-use crate::connections::info::{ConnectionInfo, OpenedVhost};
-use crate::connections::{Connections, OpenConnection};
-use crate::observability::metrics::Traffic;
-use crate::overload::input_memory;
-use crate::overload::publish_volume::PublishVolume;
-use crate::overload::vhost_quotas::VhostQuota;
+use crate::AmqpServer;
+use crate::listener::HandshakeGuard;
 
 /// A connection's contribution to the node's gauges, quotas and memory budget, which is released on
 /// drop.

@@ -9,10 +9,11 @@
 use tokio::time::Instant;
 use tracing::debug;
 use warren_amqp::frame::HEARTBEAT;
+use warren_net::client_stream::ClientStream;
+use warren_net::limits::PROBE_INTERVAL;
 
 use super::Connection;
-use crate::limits::{CLOSED_CHECK_INTERVAL, PROBE_INTERVAL, PROBED_UNREAD_BYTES};
-use crate::network::client_stream::ClientStream;
+use crate::limits::{CLOSED_CHECK_INTERVAL, PROBED_UNREAD_BYTES};
 
 impl<S: ClientStream> Connection<S> {
     /// Schedules the next liveness check. Deliveries and other events don't postpone it.

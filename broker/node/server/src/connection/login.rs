@@ -4,14 +4,14 @@ use std::future::ready;
 use std::sync::Arc;
 
 use tokio_util::task::AbortOnDropHandle;
-use warren_core::session::{AuthenticatedUser, LoginRequest};
+use warren_auth::{Authenticated, Credentials, LoginError, ReviewError, RevocableToken};
+use warren_engine::connections::ConnectionCommand;
+use warren_net::client_id::{ClientId, PodUid};
+use warren_net::client_stream::ClientStream;
+use warren_session::{AuthenticatedUser, LoginRequest};
+use warren_telemetry::metrics::LoginProtocol;
 
 use super::Connection;
-use crate::authentication::{Authenticated, Credentials, LoginError, ReviewError, RevocableToken};
-use crate::connections::ConnectionCommand;
-use crate::network::client_id::{ClientId, PodUid};
-use crate::network::client_stream::ClientStream;
-use crate::observability::metrics::LoginProtocol;
 
 impl<S: ClientStream> Connection<S> {
     fn handle_login_result(&mut self, authenticated: Option<Authenticated>) {

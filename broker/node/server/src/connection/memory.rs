@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use warren_budget::{Account, Budget, Charge, Class, Owner, SMALL_OWNER_BYTES, Usage};
-use warren_core::session::Session;
+use warren_session::Session;
 
 /// Estimated memory of an idle connection.
 const CONNECTION_BYTES: u64 = 10 << 10;
@@ -102,9 +102,9 @@ impl ConnectionMemory {
 #[cfg(test)]
 mod tests {
     use warren_budget::MemoryLevel;
+    use warren_net::limits::TLS_SESSION_MEMORY;
 
     use super::*;
-    use crate::limits::TLS_SESSION_MEMORY;
 
     /// Opens TLS connections for `user` until one is refused.
     fn open_all(budget: &Budget, user: &str) -> Vec<ConnectionMemory> {

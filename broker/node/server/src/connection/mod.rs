@@ -27,31 +27,35 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, error, info, warn};
 use warren_amqp::ReplyCode;
-use warren_core::queue::ShardInput;
-use warren_core::session::{
-    MetadataRequest, PasswordMechanisms, Session, SessionContext, SessionOutput,
+use warren_auth::{Authenticated, LoginError};
+use warren_engine::connections::info::ConnectionInfo;
+use warren_engine::connections::{
+    ConnectionCommand, ConnectionInbox, ConnectionMessage, UnreadOutput,
 };
-use warren_core::topology::{Action, Identity, Request};
-use warren_core::{ConnectionId, Exception};
+use warren_engine::limits::UNSENT_BYTES_MIN;
+use warren_engine::mailbox::inbox::ShardMessage;
+use warren_engine::mailbox::metadata::MetadataResult;
+use warren_engine::paging::PageOutError;
+use warren_model::{ConnectionId, Exception};
+use warren_net::client_stream::ClientStream;
+use warren_net::limits::STALL;
 use warren_platform::limits::CLOSE_TIMEOUT;
 use warren_platform::random::random;
 use warren_platform::socket::buffers::{self, with_read_buffer};
 use warren_platform::socket::{Socket, SocketEvent};
 use warren_platform::timer::Timer;
+use warren_queue::ShardInput;
+use warren_resources::alarms::AlarmSet;
+use warren_resources::clock::lease::Lease;
+use warren_session::{
+    MetadataRequest, PasswordMechanisms, Session, SessionContext, SessionOptions, SessionOutput,
+};
+use warren_telemetry::traces::Tracer;
+use warren_topology::{Action, Identity, Request};
 
-use crate::alarms::AlarmSet;
-use crate::amqp_server::AmqpServer;
-use crate::amqp_server::listener::HandshakeGuard;
-use crate::authentication::{Authenticated, LoginError};
-use crate::clock::lease::Lease;
-use crate::connections::info::ConnectionInfo;
-use crate::connections::{ConnectionCommand, ConnectionInbox, ConnectionMessage, UnreadOutput};
-use crate::limits::{PARTIAL_FRAME_PAUSE, PARTIAL_SLACK_BYTES, STALL, UNSENT_BYTES_MIN};
-use crate::mailbox::inbox::ShardMessage;
-use crate::mailbox::metadata::MetadataResult;
-use crate::network::client_stream::ClientStream;
-use crate::observability::traces::Tracer;
-use crate::paging::PageOutError;
+use crate::AmqpServer;
+use crate::limits::{PARTIAL_FRAME_PAUSE, PARTIAL_SLACK_BYTES};
+use crate::listener::HandshakeGuard;
 use accounting::ConnectionAccounting;
 use publisher_pause::{OutrunMessages, OutrunQueue};
 pub use read_gate::HoldReason;
@@ -198,23 +202,23 @@ impl<S: ClientStream> Connection<S> {
             Some(_) => PasswordMechanisms::ALL,
             None => server.password_mechanisms,
         };
+        let options = SessionOptions {
+            message_limits: server.message_limits,
+            proposed_heartbeat_secs: server.heartbeat_secs,
+            passwords,
+            certified_user: facts
+                .tls
+                .as_ref()
+                .and_then(|tls| tls.certified_user.clone()),
+            rabbitmq_version: server.rabbitmq_version,
+            is_internal: facts.inside.is_some(),
+            is_mover: facts.is_mover,
+        };
         Self {
             alarms,
             publishes: false,
-            session: Session::new(facts.id, handshake.accepted)
-                .with_message_limits(server.message_limits)
-                .with_heartbeat(server.heartbeat_secs)
-                .with_rabbitmq_version(server.rabbitmq_version)
-                .with_passwords(passwords)
-                .with_mover(facts.is_mover)
-                .with_internal_client(facts.inside.is_some())
-                .with_tracing(server.traces.as_ref().map(|traces| traces.one_in))
-                .with_certified_user(
-                    facts
-                        .tls
-                        .as_ref()
-                        .and_then(|tls| tls.certified_user.clone()),
-                ),
+            session: Session::new(facts.id, handshake.accepted, options)
+                .with_tracing(server.traces.as_ref().map(|traces| traces.one_in)),
             accounting: ConnectionAccounting::new(
                 handshake,
                 Arc::clone(&facts),
@@ -536,7 +540,7 @@ impl<S: ClientStream> Connection<S> {
     /// Pauses the connection while the leader waits for a majority. The task reads no requests and takes no messages from the
     /// queues meanwhile, so its memory does not grow.
     async fn wait_for_lease(&mut self) -> WakeReason {
-        self.facts.set_hold_reason(Some(HoldReason::NoQuorum));
+        HoldReason::report(&self.facts, Some(HoldReason::NoQuorum));
         self.record_unsent();
         tokio::select! {
             is_renewed = self.lease.clone().wait() => {

@@ -7,15 +7,15 @@ use futures::FutureExt;
 use tracing::{info, warn};
 use warren_amqp::ReplyCode;
 use warren_budget::Class;
-use warren_core::session::{Misrouted, Notice, Session};
+use warren_engine::mailbox::inbox::ShardMessage;
+use warren_net::client_stream::ClientStream;
 use warren_platform::limits::{CLOSE_TIMEOUT, SEND_TIMEOUT};
+use warren_session::{Misrouted, Notice, Session};
+use warren_telemetry::audit_log::{self, Object};
 
 use super::publisher_pause::OutrunQueue;
 use super::{Connection, HoldReason};
 use crate::limits::INPUT_MEMORY_PAUSE;
-use crate::mailbox::inbox::ShardMessage;
-use crate::network::client_stream::ClientStream;
-use crate::observability::audit_log::{self, Object};
 
 impl<S: ClientStream> Connection<S> {
     /// Carries out the session's output: shard inputs, replies, logins and requests.
@@ -126,7 +126,7 @@ impl<S: ClientStream> Connection<S> {
                 // Sending fails only when the node stops.
                 let mut send = pin!(sender.send(ShardMessage::Inputs(inputs)));
                 if send.as_mut().now_or_never().is_none() {
-                    facts.set_hold_reason(Some(HoldReason::BusyQueues));
+                    HoldReason::report(facts, Some(HoldReason::BusyQueues));
                     let _ = send.await;
                 }
             }

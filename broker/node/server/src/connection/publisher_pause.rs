@@ -1,12 +1,12 @@
 //! Backpressure that briefly pauses a publisher while its queue's fast consumers catch up.
 
 use tokio::time::Instant;
-use warren_core::session::{ConnectionState, SessionStatistics};
-use warren_core::{QueueId, ShardId};
+use warren_model::{QueueId, ShardId};
+use warren_net::client_stream::ClientStream;
+use warren_session::{ConnectionState, SessionStatistics};
 
 use super::{Connection, HoldReason};
 use crate::limits::{OUTRUN_MESSAGES, OUTRUN_PAUSE, OUTRUN_TIME};
-use crate::network::client_stream::ClientStream;
 
 /// A queue whose consumers are lagging behind this publisher.
 pub(super) struct OutrunQueue {

@@ -1,11 +1,11 @@
 //! Applies the per-user and per-virtual-host byte rate limits to a connection.
 
 use tokio::time::Instant;
+use warren_net::client_stream::ClientStream;
+use warren_resources::throttling::rate_limiter::ByteRateLimiter;
 
 use super::Connection;
 use crate::limits::ALARM_READ_BYTES;
-use crate::network::client_stream::ClientStream;
-use crate::throttling::rate_limiter::ByteRateLimiter;
 
 impl<S: ClientStream> Connection<S> {
     /// Counts a read against the rate limits. Returns when the connection may read again, or `None`

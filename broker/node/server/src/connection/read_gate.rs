@@ -8,12 +8,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use warren_engine::connections::info::ConnectionInfo;
+use warren_engine::overload::vhost_quotas::VhostQuota;
+use warren_net::client_stream::ClientStream;
 
 use super::Connection;
-use crate::connections::info::ConnectionInfo;
 use crate::limits::{ALARM_READ_BYTES, INPUT_MEMORY_PAUSE, KEPT_OUTPUT_BYTES};
-use crate::network::client_stream::ClientStream;
-use crate::overload::vhost_quotas::VhostQuota;
 
 /// Why the node isn't reading from a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,17 +72,18 @@ impl HoldReason {
 }
 
 // The reason is kept outside the connection's task, which may be too stuck to answer a request.
-impl ConnectionInfo {
+impl HoldReason {
     /// Returns why the node isn't reading from this client, or `None` if it is.
-    pub fn hold_reason(&self) -> Option<HoldReason> {
-        let code = self.meter.hold_reason.load(Ordering::Relaxed);
-        let mut all = HoldReason::ALL.into_iter();
-        all.find(|reason| *reason as u8 + 1 == code)
+    pub fn of(connection: &ConnectionInfo) -> Option<Self> {
+        let code = connection.meter.hold_reason.load(Ordering::Relaxed);
+        Self::ALL
+            .into_iter()
+            .find(|reason| *reason as u8 + 1 == code)
     }
 
-    pub(super) fn set_hold_reason(&self, reason: Option<HoldReason>) {
+    pub(super) fn report(connection: &ConnectionInfo, reason: Option<Self>) {
         let code = reason.map_or(0, |reason| reason as u8 + 1);
-        self.meter.hold_reason.store(code, Ordering::Relaxed);
+        connection.meter.hold_reason.store(code, Ordering::Relaxed);
     }
 }
 
@@ -121,7 +122,7 @@ impl<S: ClientStream> Connection<S> {
     /// Returns the maximum size of the next read, or `None` if the task must not read.
     pub(super) fn read_bytes(&self) -> Option<usize> {
         let reason = self.hold_reason();
-        self.facts.set_hold_reason(reason);
+        HoldReason::report(&self.facts, reason);
         if reason.is_some() {
             return None;
         }

@@ -1,7 +1,7 @@
 //! Makes a connection with constant input yield, so that other connections get to write.
 //!
 //! A busy Tokio worker polls for I/O readiness only every 61 task polls, and one task poll can read
-//! 16 MiB. A consumer's socket accepts [far less](crate::limits::SOCKET_UNSENT_BYTES) at a time, so
+//! 16 MiB. A consumer's socket accepts [far less](warren_net::limits::SOCKET_UNSENT_BYTES) at a time, so
 //! consumers would fall behind a publisher of large messages.
 
 use warren_platform::limits::READ_BYTES;

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use warren_core::session::{Counts, Session, SpaceAnswer, SpaceRequest};
-
-use crate::overload::stored_bytes::Access;
-use crate::overload::vhost_quotas::{Reservation, VhostQuota};
-use crate::overload::workers::Worker;
+use warren_engine::overload::stored_bytes::Access;
+use warren_engine::overload::vhost_quotas::{Reservation, VhostQuota};
+use warren_engine::overload::workers::Worker;
+use warren_session::{Counts, Session, SpaceAnswer, SpaceRequest};
 
 /// What a connection does, which decides whether it may use the reserve of a full virtual host.
 #[derive(Debug)]

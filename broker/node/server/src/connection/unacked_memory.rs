@@ -1,10 +1,10 @@
 //! Measures the memory that a session uses to track unacknowledged deliveries.
 //!
 //! A stream delivers each message to any number of consumers, so queue size doesn't bound this
-//! memory. It is charged as [incomplete input](crate::overload::input_memory), because only the
+//! memory. It is charged as [incomplete input](warren_engine::overload::input_memory), because only the
 //! client can release it.
 
-use warren_core::session::{Counts, Session};
+use warren_session::{Counts, Session};
 
 /// Deliveries between measurements while a session has few unacknowledged messages.
 const CHECK_DELIVERIES: u64 = 128;

@@ -15,13 +15,14 @@ use std::collections::VecDeque;
 use std::io;
 
 use tracing::{error, warn};
+use warren_engine::connections::UnreadOutput;
+use warren_engine::connections::output_memory::allowed_unread_checks;
+use warren_engine::paging::{OutputPage, PageOutError};
+use warren_net::client_stream::ClientStream;
+use warren_net::limits::UNREAD_INTERVAL;
 
 use super::Connection;
-use crate::connections::UnreadOutput;
-use crate::connections::output_memory::allowed_unread_checks;
-use crate::limits::{BUSY_CONSUMER_TIMEOUT, KEPT_OUTPUT_BYTES, UNREAD_INTERVAL};
-use crate::network::client_stream::ClientStream;
-use crate::paging::{OutputPage, PageOutError};
+use crate::limits::{BUSY_CONSUMER_TIMEOUT, KEPT_OUTPUT_BYTES};
 
 /// Paged-out output, which must be sent before the session's newer frames.
 #[derive(Debug, Default)]

@@ -8,27 +8,32 @@ mod traffic;
 use std::sync::Arc;
 use std::time::Duration;
 
+use prometheus::proto::MetricFamily;
 use prometheus::{
     Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
 };
 use tokio::sync::Semaphore;
-use warren_core::dead_letter::RouterCounts;
-use warren_core::session::{Counts, MESSAGE_SIZES};
 use warren_platform::logging;
+use warren_session::dead_letter::RouterCounts;
+use warren_session::{Counts, MESSAGE_SIZES};
 use warren_storage::Batch;
 
 use crate::limits::SCRAPES;
-use crate::observability::problems::Problems;
+use crate::problems::Problems;
 use log::LogMetrics;
 use traffic::SharedTraffic;
 
 pub use backup::BackupMetrics;
-pub(crate) use traffic::Traffic;
+pub use traffic::Traffic;
 
 /// Histogram bounds for sync times in seconds, from a fast local disk to a stalled one.
 const SYNC_SECONDS: [f64; 12] = [
     0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 2.5,
 ];
+
+/// Name and help of the counters outside the registry. RabbitMQ exports these under another name on each page, so the
+/// metrics server reads their values and names them itself.
+const UNREGISTERED: &str = "unregistered";
 
 /// The node's counters and gauges that tasks update directly. Clones share them.
 #[derive(Debug, Clone)]
@@ -42,7 +47,7 @@ pub struct Metrics {
     log: LogMetrics,
     confirm_seconds: Histogram,
     /// Limits concurrent per-object scrapes. `/metrics` needs no permit.
-    pub(crate) scrapes: Arc<Semaphore>,
+    pub scrapes: Arc<Semaphore>,
     /// Accepted connections.
     pub connections_opened: IntCounter,
     /// Closed connections.
@@ -50,38 +55,38 @@ pub struct Metrics {
     /// Logins by protocol.
     pub logins: Logins,
     /// Failed requests for the keys of token issuers.
-    pub(crate) issuer_refresh_failures: IntCounter,
+    pub issuer_refresh_failures: IntCounter,
     /// When each token issuer's keys were last fetched, in Unix seconds.
     issuer_keys: IntGaugeVec,
     /// Open channels.
-    pub(crate) channels: IntGauge,
+    pub channels: IntGauge,
     /// Consumers of all connections.
-    pub(crate) consumers: IntGauge,
+    pub consumers: IntGauge,
     /// Open channels that have published.
-    pub(crate) publishers: IntGauge,
+    pub publishers: IntGauge,
     /// 1 during a memory alarm.
-    pub(crate) memory_alarm: IntGauge,
+    pub memory_alarm: IntGauge,
     /// Estimated memory of exchanges, queues and bindings.
-    pub(crate) topology_memory: IntGauge,
+    pub topology_memory: IntGauge,
     /// Memory of socket buffers that counts towards the memory limit.
-    pub(crate) socket_memory: IntGauge,
+    pub socket_memory: IntGauge,
     /// How much queued messages can still grow in memory, in bytes. It counts towards the memory
     /// alarm.
-    pub(crate) backlog_reserve: IntGauge,
+    pub backlog_reserve: IntGauge,
     /// Disk space used by paged-out transient messages and unread output.
     pub paged_bytes: IntGauge,
     /// 1 during a disk alarm.
-    pub(crate) disk_alarm: IntGauge,
+    pub disk_alarm: IntGauge,
     /// Reloads of the TLS files.
     pub tls: TlsMetrics,
     /// Reloads of the configuration file.
-    pub(crate) config: ConfigMetrics,
+    pub config: ConfigMetrics,
     /// Connections that were dropped before their login.
-    pub(crate) accepting: AcceptMetrics,
+    pub accepting: AcceptMetrics,
     /// Exported and dropped trace spans.
     pub traces: TraceMetrics,
     /// Clients that this node forwards to the leader.
-    pub(crate) forwarded_connections: IntGauge,
+    pub forwarded_connections: IntGauge,
     /// The backup, and the progress of a standby.
     pub backup: BackupMetrics,
     /// Health issues that need an administrator.
@@ -122,11 +127,11 @@ impl Logins {
         }
     }
 
-    pub(crate) fn succeeded(&self) -> u64 {
+    pub fn succeeded(&self) -> u64 {
         self.amqp.succeeded.get() + self.http.succeeded.get()
     }
 
-    pub(crate) fn failed(&self) -> u64 {
+    pub fn failed(&self) -> u64 {
         self.amqp.failed.get() + self.http.failed.get()
     }
 }
@@ -134,25 +139,25 @@ impl Logins {
 impl Attempts {
     fn new() -> Result<Self, prometheus::Error> {
         Ok(Self {
-            succeeded: IntCounter::new("succeeded", "see node.rs")?,
-            failed: IntCounter::new("failed", "see node.rs")?,
+            succeeded: IntCounter::new(UNREGISTERED, UNREGISTERED)?,
+            failed: IntCounter::new(UNREGISTERED, UNREGISTERED)?,
         })
     }
 }
 
 /// Connections that were dropped before their login.
 #[derive(Debug, Clone)]
-pub(crate) struct AcceptMetrics {
+pub struct AcceptMetrics {
     /// Connections refused by the per-source rate limit.
-    pub(crate) refused_by_rate: IntCounter,
+    pub refused_by_rate: IntCounter,
     /// Connections evicted by newer ones before login.
-    pub(crate) shed: IntCounter,
+    pub shed: IntCounter,
     /// Connections evicted before login because memory was short.
-    pub(crate) shed_for_memory: IntCounter,
+    pub shed_for_memory: IntCounter,
     /// Connections of proxies without a valid header of the PROXY protocol.
-    pub(crate) without_proxy_header: IntCounter,
+    pub without_proxy_header: IntCounter,
     /// The setting `accept.per_second`.
-    pub(crate) per_second: IntGauge,
+    pub per_second: IntGauge,
 }
 
 /// Exported and dropped trace spans.
@@ -172,28 +177,28 @@ pub struct TraceMetrics {
 #[derive(Debug, Clone)]
 pub struct TlsMetrics {
     /// Applied changes.
-    pub(crate) reloads_taken: IntCounter,
+    pub reloads_taken: IntCounter,
     /// Rejected changes.
-    pub(crate) reloads_refused: IntCounter,
+    pub reloads_refused: IntCounter,
     /// 1 while the files contain a rejected change.
-    pub(crate) material_refused: IntGauge,
+    pub material_refused: IntGauge,
     /// Expiry time of the server certificate, in Unix seconds.
     pub certificate_not_after: IntGauge,
     /// Earliest expiry of a CA in `tls.ca`, in Unix seconds, or 0 if there is none.
     pub ca_not_after: IntGauge,
     /// Earliest expiry of a revocation list, in Unix seconds, or 0 if there is none.
-    pub(crate) crl_next_update: IntGauge,
+    pub crl_next_update: IntGauge,
 }
 
 /// Reloads of the configuration file while the node runs.
 #[derive(Debug, Clone)]
-pub(crate) struct ConfigMetrics {
+pub struct ConfigMetrics {
     /// Applied changes.
-    pub(crate) reloads_taken: IntCounter,
+    pub reloads_taken: IntCounter,
     /// Rejected changes.
-    pub(crate) reloads_refused: IntCounter,
+    pub reloads_refused: IntCounter,
     /// 1 while the file contains a rejected change.
-    pub(crate) refused: IntGauge,
+    pub refused: IntGauge,
 }
 
 impl Metrics {
@@ -201,7 +206,7 @@ impl Metrics {
     ///
     /// # Errors
     /// Two metrics have the same name, which is a bug.
-    pub(crate) fn new() -> Result<Self, prometheus::Error> {
+    pub fn new() -> Result<Self, prometheus::Error> {
         let registry = Registry::new();
         registry.register(Box::new(logging::dropped_lines()))?;
         Ok(Self {
@@ -211,10 +216,7 @@ impl Metrics {
                 "warren_messages_forwarded_total",
                 "Dead letters and delayed messages accepted by their target queues",
             )?,
-            dead_letters_arrived: IntCounter::new(
-                "unregistered_arrived",
-                "see metrics_server/pages.rs",
-            )?,
+            dead_letters_arrived: IntCounter::new(UNREGISTERED, UNREGISTERED)?,
             forwarded_dropped: counter(
                 &registry,
                 "warren_messages_forwarded_dropped_total",
@@ -228,16 +230,16 @@ impl Metrics {
                 &SYNC_SECONDS,
             )?,
             scrapes: Arc::new(Semaphore::new(SCRAPES)),
-            connections_opened: IntCounter::new("connections_opened", "see node.rs")?,
-            connections_closed: IntCounter::new("connections_closed", "see node.rs")?,
+            connections_opened: IntCounter::new(UNREGISTERED, UNREGISTERED)?,
+            connections_closed: IntCounter::new(UNREGISTERED, UNREGISTERED)?,
             logins: Logins {
                 amqp: Attempts::new()?,
                 http: Attempts::new()?,
             },
-            channels: IntGauge::new("channels", "see node.rs")?,
-            consumers: IntGauge::new("consumers", "see node.rs")?,
-            publishers: IntGauge::new("publishers", "see node.rs")?,
-            memory_alarm: IntGauge::new("memory_alarm", "see node.rs")?,
+            channels: IntGauge::new(UNREGISTERED, UNREGISTERED)?,
+            consumers: IntGauge::new(UNREGISTERED, UNREGISTERED)?,
+            publishers: IntGauge::new(UNREGISTERED, UNREGISTERED)?,
+            memory_alarm: IntGauge::new(UNREGISTERED, UNREGISTERED)?,
             topology_memory: gauge(
                 &registry,
                 "warren_topology_memory_bytes",
@@ -258,7 +260,7 @@ impl Metrics {
                 "warren_paged_bytes",
                 "Disk space used by paged-out transient messages and unread consumer output, in bytes",
             )?,
-            disk_alarm: IntGauge::new("disk_alarm", "see node.rs")?,
+            disk_alarm: IntGauge::new(UNREGISTERED, UNREGISTERED)?,
             issuer_keys: issuer_keys(&registry)?,
             issuer_refresh_failures: counter(
                 &registry,
@@ -281,27 +283,27 @@ impl Metrics {
     }
 
     /// Records a completed sync of the log.
-    pub(crate) fn log_synced(&self, batch: &Batch<'_>) {
+    pub fn log_synced(&self, batch: &Batch<'_>) {
         self.log.synced(batch);
     }
 
     /// Records the commit latency of an entry.
-    pub(crate) fn entry_committed(&self, latency: Duration) {
+    pub fn entry_committed(&self, latency: Duration) {
         self.log.committed(latency);
     }
 
     /// Records the confirm latency of a publish.
-    pub(crate) fn confirmed(&self, latency: Duration) {
+    pub fn confirmed(&self, latency: Duration) {
         self.confirm_seconds.observe(latency.as_secs_f64());
     }
 
     /// Counts a message that was corrupt on disk.
-    pub(crate) fn message_damaged(&self) {
+    pub fn message_damaged(&self) {
         self.log.damaged_messages.inc();
     }
 
     /// Counts corrupt parts of the message log that were skipped at startup.
-    pub(crate) fn log_parts_lost(&self, count: u64) {
+    pub fn log_parts_lost(&self, count: u64) {
         self.log.lost_parts.inc_by(count);
     }
 
@@ -311,51 +313,51 @@ impl Metrics {
     }
 
     /// Counts a message that was not in the page cache.
-    pub(crate) fn log_read_missed(&self) {
+    pub fn log_read_missed(&self) {
         self.log.read_misses.inc();
     }
 
     /// Counts bytes that a queue has requested from the disk before their delivery.
-    pub(crate) fn log_read_ahead(&self, bytes: u64) {
+    pub fn log_read_ahead(&self, bytes: u64) {
         self.log.read_ahead_bytes.inc_by(bytes);
     }
 
     /// Counts the bytes of a compaction record that all shards have applied.
-    pub(crate) fn log_compacted(&self, bytes: u64) {
+    pub fn log_compacted(&self, bytes: u64) {
         self.log.compacted_bytes.inc_by(bytes);
     }
 
     /// Records a completed checkpoint.
-    pub(crate) fn checkpoint_made(&self) {
+    pub fn checkpoint_made(&self) {
         self.log.checkpoint_made();
     }
 
     /// Returns the gauge for the time at which an issuer's keys were fetched. Its initial value is
     /// 0.
-    pub(crate) fn issuer_keys(&self, issuer: &str) -> IntGauge {
+    pub fn issuer_keys(&self, issuer: &str) -> IntGauge {
         self.issuer_keys.with_label_values(&[issuer])
     }
 
     /// Removes the metrics of an issuer that is no longer configured.
-    pub(crate) fn forget_issuer(&self, issuer: &str) {
+    pub fn forget_issuer(&self, issuer: &str) {
         // Fails if the issuer had no metrics.
         let _ = self.issuer_keys.remove_label_values(&[issuer]);
     }
 
     /// Adds the counts of a session.
-    pub(crate) fn count(&self, counts: &Counts) {
+    pub fn count(&self, counts: &Counts) {
         if *counts != Counts::default() {
             self.traffic.count(counts);
         }
     }
 
     /// Adds queue declaration, creation and deletion counts.
-    pub(crate) fn add(&self, traffic: &Traffic) {
+    pub fn add(&self, traffic: &Traffic) {
         self.traffic.add(traffic);
     }
 
     /// Counts a closed connection. `traffic`: the totals of its socket.
-    pub(crate) fn connection_ended(&self, traffic: &Traffic) {
+    pub fn connection_ended(&self, traffic: &Traffic) {
         self.connections_closed.inc();
         self.traffic.add(traffic);
     }
@@ -365,30 +367,26 @@ impl Metrics {
         self.traffic.read()
     }
 
-    pub(crate) fn message_sizes(&self) -> [u64; MESSAGE_SIZES.len() + 1] {
+    pub fn message_sizes(&self) -> [u64; MESSAGE_SIZES.len() + 1] {
         self.traffic.sizes()
     }
 
     /// Adds the counts of dead letters and delayed messages.
-    pub(crate) fn count_dead_letters(&self, counts: &RouterCounts) {
+    pub fn count_dead_letters(&self, counts: &RouterCounts) {
         self.forwarded.inc_by(counts.confirmed);
         self.dead_letters_arrived.inc_by(counts.at_least_once);
         self.forwarded_dropped.inc_by(counts.dropped);
     }
 
     /// Returns how many at-least-once dead letters their target queues have confirmed.
-    pub(crate) fn dead_letters_arrived(&self) -> u64 {
+    pub fn dead_letters_arrived(&self) -> u64 {
         self.dead_letters_arrived.get()
     }
 
-    /// Returns the registered metrics in Prometheus' text format. `segments` and `bytes`: number
-    /// and size of the log files.
-    ///
-    /// # Errors
-    /// A metric cannot be written as text, which is a bug.
-    pub fn render(&self, segments: u64, bytes: u64) -> Result<String, prometheus::Error> {
+    /// Returns the registered metrics. `segments` and `bytes` are the number and size of the log files.
+    pub fn gather(&self, segments: u64, bytes: u64) -> Vec<MetricFamily> {
         self.log.set_size(segments, bytes);
-        prometheus::TextEncoder::new().encode_to_string(&self.registry.gather())
+        self.registry.gather()
     }
 }
 

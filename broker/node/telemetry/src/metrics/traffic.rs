@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use warren_core::session::{Counts, MESSAGE_SIZES};
+use warren_session::{Counts, MESSAGE_SIZES};
 
 macro_rules! traffic {
     ($($(#[$doc:meta])* $field:ident,)*) => {
@@ -23,7 +23,7 @@ macro_rules! traffic {
         impl Traffic {
             /// Returns the difference to an earlier reading.
             #[must_use]
-            pub(crate) fn since(&self, before: &Self) -> Self {
+            pub fn since(&self, before: &Self) -> Self {
                 Self { $($field: self.$field.saturating_sub(before.$field),)* }
             }
         }

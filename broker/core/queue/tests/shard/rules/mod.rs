@@ -1,7 +1,7 @@
 //! Compares queue features with a model of each queue: expiry, length limits, dead letters, delays,
 //! retries, priorities and deduplication.
 //!
-//! The test prints its seed. `WARREN_SEED=<seed> cargo test -p warren-core --test shard rules`
+//! The test prints its seed. `WARREN_SEED=<seed> cargo test -p warren-queue --test shard rules`
 //! repeats the run.
 
 mod model;
@@ -32,7 +32,7 @@ fn trace(seed: u64) -> (u64, BTreeSet<String>) {
 #[test]
 fn queue_features_match_their_models() {
     let seed = crate::dice::seed();
-    println!("WARREN_SEED={seed} cargo test -p warren-core --test shard rules");
+    println!("WARREN_SEED={seed} cargo test -p warren-queue --test shard rules");
     let mut seen = BTreeSet::new();
     for run in 0..RUNS {
         seen.append(&mut trace(seed.wrapping_add(run << 32)).1);

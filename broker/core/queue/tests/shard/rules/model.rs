@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use warren_core::ConsumerKey;
-use warren_core::limits::{DEAD_LETTER_RETRY_MILLIS, DEAD_LETTERS_IN_FLIGHT};
-use warren_core::queue::{
+use warren_model::ConsumerKey;
+use warren_queue::limits::{DEAD_LETTER_RETRY_MILLIS, DEAD_LETTERS_IN_FLIGHT};
+use warren_queue::{
     DeadLetterReason, DeadLettering, Overflow, QueueKind, QueueSettings, RetryType, Settlement,
 };
 

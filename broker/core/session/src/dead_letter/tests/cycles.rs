@@ -2,12 +2,13 @@
 
 use alloc::vec::Vec;
 
+use warren_model::QueueId;
+use warren_model::limits::DEAD_LETTER_DOUBLINGS;
+use warren_queue::{DeadLetterReason, Settlement};
+use warren_topology::ExchangeKind;
+
 use super::*;
-use crate::identity::QueueId;
-use crate::limits::{DEAD_LETTER_DOUBLINGS, FRAME_MAX, X_DEATH_BYTES};
-use crate::queue::DeadLetterReason;
-use crate::queue::Settlement;
-use crate::topology::ExchangeKind;
+use crate::limits::{FRAME_MAX, X_DEATH_BYTES};
 
 #[test]
 fn cycle_without_a_rejection_ends() {

@@ -14,15 +14,15 @@ use core::num::NonZeroU16;
 use bytes::Bytes;
 use warren_amqp::content::encode_header_payload;
 use warren_amqp::{BasicProperties, Header, Table, TableBuilder, Value};
-
-use super::router::*;
-use crate::command::{self, Attributes, Message};
-use crate::identity::{ChannelKey, ConnectionId, QueueId, ShardId};
-use crate::limits::TopologyLimits;
-use crate::queue::{DeadLetter, DeadLetterReason, Event, Receipt, Settlement, ShardInput};
-use crate::topology::{
+use warren_model::command::{self, Attributes, Message};
+use warren_model::{ChannelKey, ConnectionId, QueueId, ShardId};
+use warren_queue::{DeadLetter, DeadLetterReason, Event, Receipt, Settlement, ShardInput};
+use warren_topology::limits::TopologyLimits;
+use warren_topology::{
     BindingRecord, Change, Destination, ExchangeKind, ExchangeRecord, QueueRecord, Topology,
 };
+
+use super::router::*;
 
 const SHARDS: u16 = 3;
 
@@ -246,7 +246,7 @@ fn binding(source: &str, queue: QueueId, key: &str) -> BindingRecord {
     }
 }
 
-fn sent(shard: ShardId, batch: &crate::queue::PublishBatch) -> Vec<Sent> {
+fn sent(shard: ShardId, batch: &warren_queue::PublishBatch) -> Vec<Sent> {
     let mut sent = Vec::new();
     let mut linked = batch.linked.iter();
     let mut from = 0;

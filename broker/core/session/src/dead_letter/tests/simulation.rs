@@ -5,12 +5,11 @@ use alloc::vec::Vec;
 
 use proptest::prelude::*;
 use warren_amqp::BasicProperties;
+use warren_model::QueueId;
+use warren_queue::{DeadLetterReason, Settlement};
+use warren_topology::ExchangeKind;
 
 use super::*;
-use crate::identity::QueueId;
-use crate::queue::DeadLetterReason;
-use crate::queue::Settlement;
-use crate::topology::ExchangeKind;
 
 /// Messages that a queue has in flight.
 const WINDOW: usize = 8;

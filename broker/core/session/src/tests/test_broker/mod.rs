@@ -19,15 +19,15 @@ use warren_amqp::{
     BasicProperties, Frame, ReplyCode, Table, ToClient, ToServer, basic, channel, confirm,
     connection, decode_frame, queue,
 };
+use warren_model::command::{Attributes, PublishHead};
+use warren_model::{ConnectionId, ConsumerKey, Instant, ShardId};
+use warren_queue::fake_log::FakeLog;
+use warren_queue::{Delivery, Event, PublishBatch, Settlement, Shard, ShardInput};
+use warren_topology::limits::TopologyLimits;
+use warren_topology::{Action, Administration, Identity, QueueRecord, Request, Topology, Verb};
 
-use crate::command::{Attributes, PublishHead};
-use crate::fake_log::FakeLog;
-use crate::identity::{ConnectionId, ConsumerKey, ShardId};
-use crate::limits::{CHANNEL_MAX, FRAME_MAX, MessageLimits, TopologyLimits};
-use crate::queue::{Delivery, Event, PublishBatch, Settlement, Shard, ShardInput};
-use crate::session::{Counts, MetadataRequest, ReplyAddress, Session, SessionOutput};
-use crate::time::Instant;
-use crate::topology::{Action, Administration, Identity, QueueRecord, Request, Topology, Verb};
+use crate::limits::{CHANNEL_MAX, FRAME_MAX, MessageLimits};
+use crate::{Counts, MetadataRequest, ReplyAddress, Session, SessionOptions, SessionOutput};
 
 pub(super) use methods::*;
 pub(super) use sent_frame::*;
@@ -104,7 +104,7 @@ impl TestBroker {
     /// Adds a connection before its handshake.
     pub(super) fn connect(&mut self) -> usize {
         let id = ConnectionId(self.clients.len() as u64 + 1);
-        let session = Session::new(id, self.now);
+        let session = Session::new(id, self.now, SessionOptions::default());
         let output = SessionOutput::default();
         let unread = vec![];
         let events = VecDeque::new();
@@ -202,8 +202,7 @@ impl TestBroker {
     /// Sets the maximum sizes of messages from this client.
     pub(super) fn set_message_limits(&mut self, client: usize, limits: MessageLimits) {
         let session = &mut self.clients[client].session;
-        let before = core::mem::replace(session, Session::new(ConnectionId(0), self.now));
-        *session = before.with_message_limits(limits);
+        session.options.message_limits = limits;
     }
 
     pub(super) fn send_bytes(&mut self, client: usize, bytes: &[u8]) {
@@ -500,7 +499,8 @@ impl TestBroker {
         }
         .encode([queue].into_iter(), &mut command);
         command.extend_from_slice(header);
-        let message = crate::Message::from_publish(Bytes::from(command)).expect("a valid publish");
+        let message =
+            warren_model::Message::from_publish(Bytes::from(command)).expect("a valid publish");
         Delivery {
             queue,
             position: 1 << 40,
@@ -547,7 +547,7 @@ impl TestBroker {
 
     /// Lets a new durable queue take the name of this one.
     pub(super) fn replace_queue(&mut self, name: &str) {
-        let declaration = crate::topology::QueueDeclaration {
+        let declaration = warren_topology::QueueDeclaration {
             name: name.into(),
             generated_name: Default::default(),
             passive: false,

@@ -5,21 +5,19 @@ use std::sync::Arc;
 use std::vec;
 
 use warren_amqp::ReplyCode;
+use warren_model::{Exception, Instant, ShardId};
+use warren_queue::{DeleteConditions, DeleteError, ShardInput, ShardOutput};
+use warren_topology::{Change, Identity, Outcome, TokenIdentity};
 
 use super::{Client, TestBroker};
-use crate::Exception;
-use crate::identity::ShardId;
-use crate::queue::{DeleteConditions, DeleteError, ShardInput, ShardOutput};
-use crate::session::{
+use crate::{
     AuthenticatedUser, Login, LoginRequest, MetadataAnswer, MetadataRequest, ReplyAddress,
     SessionContext,
 };
-use crate::time::Instant;
-use crate::topology::{Change, Identity, Outcome, TokenIdentity};
 
 impl TestBroker {
     /// Processes all pending inputs.
-    pub(in crate::session::tests) fn run(&mut self) {
+    pub(in crate::tests) fn run(&mut self) {
         const STEPS: usize = 1_000;
         assert!(
             (0..STEPS).any(|_| !self.step()),
@@ -140,7 +138,7 @@ impl TestBroker {
         moved
     }
 
-    pub(in crate::session::tests) fn read(&mut self, client: usize) {
+    pub(in crate::tests) fn read(&mut self, client: usize) {
         let Self {
             now,
             topology,

@@ -28,16 +28,17 @@ use warren_platform::limits::CLOSE_TIMEOUT;
 use warren_replication::NodeId;
 
 pub use super::slots::RequestSlot;
+use warren_resources::clock::lease::Lease;
+
 use super::slots::{ConnectionSlot, ConnectionSlots, TrackedBody};
 use super::timeouts::TimeLimited;
-use crate::clock::lease::Lease;
+use crate::acceptor::Acceptor;
+use crate::client::{Client, ClientSocket};
 use crate::limits::{
     HTTP_BODY_TIMEOUT, HTTP_CONNECTIONS, HTTP_HEADER_BYTES, HTTP_HEADER_TIMEOUT, HTTP_SEND_TIMEOUT,
     MEMORY_PER_HTTP_CONNECTION,
 };
-use crate::network::acceptor::Acceptor;
-use crate::network::client::{Client, ClientSocket};
-use crate::network::tls::ReloadableTls;
+use crate::tls::ReloadableTls;
 
 /// The client of a request. Handlers extract it as `ConnectInfo<ClientAddress>`.
 #[derive(Debug, Clone)]
@@ -49,7 +50,7 @@ pub struct ClientAddress {
 }
 
 /// The server of one port. It runs until [`Self::stop`].
-pub(crate) struct HttpServer {
+pub struct HttpServer {
     stop: CancellationToken,
     task: JoinHandle<()>,
 }
@@ -58,7 +59,7 @@ impl HttpServer {
     /// Starts serving `router`. `tls` is `None` for a plaintext port, and `lease` is `None` for a
     /// port that followers serve too. The process's `memory_limit`, in bytes, determines the number
     /// of connection slots.
-    pub(crate) fn start(
+    pub fn start(
         acceptor: Acceptor,
         tls: Option<Arc<ReloadableTls>>,
         router: Router,
@@ -91,7 +92,7 @@ impl HttpServer {
     }
 
     /// Closes the port, gives running requests one second to finish, and drops the rest.
-    pub(crate) async fn stop(mut self) {
+    pub async fn stop(mut self) {
         self.stop.cancel();
         if timeout(CLOSE_TIMEOUT, &mut self.task).await.is_err() {
             // Aborting the task also aborts the tasks of its connections.

@@ -9,9 +9,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use warren_config::AcceptConfig;
+use warren_telemetry::metrics::Metrics;
 
 use super::*;
-use crate::observability::metrics::Metrics;
 
 const BODY_BYTES: usize = 1_000;
 const SLOTS: usize = 4;

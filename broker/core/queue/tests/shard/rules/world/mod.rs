@@ -4,20 +4,19 @@ mod checks;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use warren_core::command::{Attributes, PublishHead, add_checksum};
-use warren_core::limits::DEAD_LETTER_RETRY_MILLIS;
-use warren_core::queue::{
+use warren_model::command::{Attributes, PublishHead, add_checksum};
+use warren_model::{ChannelKey, ConnectionId, ConsumerKey, Message as CoreMessage, QueueId};
+use warren_queue::limits::DEAD_LETTER_RETRY_MILLIS;
+use warren_queue::{
     DeadLettering, Deduplication, Delivery, Event, GotMessage, Overflow, PositionRange,
     PublishBatch, QueueKind, QueueSettings, Receipt, RetryDelay, RetryType, Settlement, ShardInput,
     ShardOutput, Subscription,
 };
-use warren_core::{ChannelKey, ConnectionId, ConsumerKey, Message as CoreMessage, QueueId};
 
+use super::model::{Incoming, Message, Model, QueueEvent, State};
 use crate::dice::Dice;
 use crate::memory_log::id;
 use crate::process::Process;
-
-use super::model::{Incoming, Message, Model, QueueEvent, State};
 
 /// Two logged queues, a transient one and a delayed one.
 const QUEUES: [u32; 4] = [1, 2, 3, 4];
