@@ -66,7 +66,7 @@ fn standby_keeps_its_messages_when_the_writer_and_the_bucket_return_to_a_snapsho
 }
 
 #[test]
-fn copy_of_a_bucket_with_manifests_of_two_histories_is_damaged() -> Result<()> {
+fn copy_of_a_bucket_with_manifests_of_two_histories_is_corrupt() -> Result<()> {
     let [(store, original), (snapshot, reverted)] = fork()?;
     publish(&reverted.broker, 900..910)?;
     archived(&reverted.broker)?;
@@ -174,7 +174,7 @@ fn standby_follows_several_successors_of_its_writer_but_no_other_cluster() -> Re
 }
 
 #[test]
-fn standby_follows_a_restarted_writer_despite_damage_of_a_part_that_it_has() -> Result<()> {
+fn standby_follows_a_restarted_writer_despite_corruption_of_a_part_that_it_has() -> Result<()> {
     let store = Store::in_directory()?;
     let following = format!("{}standby = true\n", store.source());
     let writer = Node::start(&store.backup())?;

@@ -7,8 +7,8 @@ use warren_testkit::machine::process::retry;
 use warren_testkit::{Connection, DataDirectory, HANG, wait_until};
 
 use crate::setup::{
-    Node, Publisher, SMALL_LOG, Store, archived, assert_fails, damage_message, numbers, publish,
-    take_messages, text, wait_for, wait_for_problem, wait_for_reason,
+    Node, Publisher, SMALL_LOG, Store, archived, assert_fails, corruption_message, numbers,
+    publish, take_messages, text, wait_for, wait_for_problem, wait_for_reason,
 };
 
 /// Publishes and purges messages until the node has written two checkpoints. The second one knows all earlier messages, and
@@ -84,7 +84,7 @@ fn lost_segment_with_queued_messages_fails_each_check() -> Result<()> {
 }
 
 #[test]
-fn start_without_a_damaged_record_names_the_last_moment_that_has_it() -> Result<()> {
+fn start_without_a_corrupt_record_names_the_last_moment_that_has_it() -> Result<()> {
     let store = Store::in_directory()?;
     let node = Node::start(&store.backup())?;
     for messages in [0..50, 50..51] {
@@ -92,7 +92,7 @@ fn start_without_a_damaged_record_names_the_last_moment_that_has_it() -> Result<
     }
     archived(&node.broker)?;
     node.broker.kill()?;
-    damage_message(&node.directory.path().join("log"), 30)?;
+    corruption_message(&node.directory.path().join("log"), 30)?;
     // This process cannot upload, and the next one finds no damage.
     let node = Node::start_on(
         node.directory,
@@ -142,7 +142,7 @@ fn demotion_that_drops_a_record_has_no_token() -> Result<()> {
         publish(&node.broker, messages)?;
     }
     archived(&node.broker)?;
-    damage_message(&node.directory.path().join("log"), 30)?;
+    corruption_message(&node.directory.path().join("log"), 30)?;
     assert_fails(node.run(&["demote"]), "the demotion has no token");
     wait_for_reason(&standby, "the demotion has no token")?;
     // A start with this checkpoint does not read the damaged record.
@@ -197,7 +197,7 @@ fn message_that_is_dropped_at_its_delivery_is_reported() -> Result<()> {
     // The new process has no message in its memory.
     let node = node.restart(&store.backup())?;
     archived(&node.broker)?;
-    damage_message(&node.directory.path().join("log"), 0)?;
+    corruption_message(&node.directory.path().join("log"), 0)?;
     Connection::with_channel(node.broker.address)?.get("orders")?;
     wait_for_problem(&node.broker, "backup_window_broken", true)?;
     let listed = store.run("list", &[])?;
@@ -212,7 +212,7 @@ fn message_that_is_dropped_at_its_delivery_is_reported() -> Result<()> {
 }
 
 #[test]
-fn moment_that_ends_with_a_damaged_record_needs_an_accepted_loss() -> Result<()> {
+fn moment_that_ends_with_a_corrupt_record_needs_an_accepted_loss() -> Result<()> {
     let store = Store::in_directory()?;
     let config = store.section("backup", "destination") + "interval_seconds = 3600";
     let node = Node::start(&config)?;
@@ -220,7 +220,7 @@ fn moment_that_ends_with_a_damaged_record_needs_an_accepted_loss() -> Result<()>
     for messages in [0..5, 5..6] {
         publish(&node.broker, messages)?;
     }
-    damage_message(&node.directory.path().join("log"), 5)?;
+    corruption_message(&node.directory.path().join("log"), 5)?;
     // The first command has the broker upload its records.
     let restore_queue =
         |time: &str| node.run(&["restore-queue", "orders", "--append", "--time", time]);

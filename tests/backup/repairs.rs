@@ -6,8 +6,8 @@ use anyhow::{Context, Result};
 use warren_testkit::{Broker, DataDirectory, HANG, wait_until};
 
 use crate::setup::{
-    Node, Publisher, SMALL_LOG, Store, archived, assert_fails, damage_message, flip_bit, numbers,
-    publish, take_messages, text, wait_for, wait_for_problem,
+    Node, Publisher, SMALL_LOG, Store, archived, assert_fails, corruption_message, flip_bit,
+    numbers, publish, take_messages, text, wait_for, wait_for_problem,
 };
 
 /// Starts a broker whose backup has 30 messages in at least three manifests.
@@ -28,7 +28,7 @@ fn wait_for_repair(store: &Store) -> Result<()> {
 }
 
 #[test]
-fn verification_replaces_a_damaged_part() -> Result<()> {
+fn verification_replaces_a_corrupt_part() -> Result<()> {
     let store = Store::in_directory()?;
     let _node = with_backup(&store, &format!("{}verify_seconds = 1", store.backup()))?;
     flip_bit(store.objects("parts")?.last().context("a part")?)?;
@@ -44,7 +44,7 @@ fn missing_part_is_replaced_without_a_verification() -> Result<()> {
 }
 
 #[test]
-fn restarted_broker_continues_after_a_damaged_manifest() -> Result<()> {
+fn restarted_broker_continues_after_a_corrupt_manifest() -> Result<()> {
     for from_end in [1, 2] {
         let store = Store::in_directory()?;
         let Node {
@@ -109,7 +109,7 @@ fn moments_after_a_full_backup_need_no_earlier_object() -> Result<()> {
 }
 
 #[test]
-fn damage_of_earlier_moments_stays_a_problem() -> Result<()> {
+fn corruption_of_earlier_moments_stays_a_problem() -> Result<()> {
     let store = Store::in_directory()?;
     let node = with_backup(&store, &store.backup())?;
     let part = store.objects("parts")?.pop().context("a part")?;
@@ -194,7 +194,7 @@ fn next_backup_does_not_count_messages_whose_loss_was_accepted() -> Result<()> {
 }
 
 #[test]
-fn restore_continues_without_a_damaged_object_if_the_loss_is_accepted() -> Result<()> {
+fn restore_continues_without_a_corrupt_object_if_the_loss_is_accepted() -> Result<()> {
     let store = Store::in_directory()?;
     with_several_parts(&store)?.broker.stop()?;
     let mut continued = 0;
@@ -235,17 +235,17 @@ fn restore_continues_without_a_damaged_object_if_the_loss_is_accepted() -> Resul
 }
 
 #[test]
-fn full_backup_keeps_the_messages_that_the_disk_has_damaged_since_their_upload() -> Result<()> {
+fn full_backup_keeps_the_messages_that_the_disk_has_corrupt_since_their_upload() -> Result<()> {
     let store = Store::in_directory()?;
     let node = with_several_parts(&store)?;
-    damage_message(&node.directory.path().join("log"), 30)?;
+    corruption_message(&node.directory.path().join("log"), 30)?;
     node.run(&["full-backup"])?;
     assert_eq!(store.messages("orders")?, numbers(0..200));
     Ok(())
 }
 
 #[test]
-fn restore_of_a_queue_continues_past_damage_and_reports_it() -> Result<()> {
+fn restore_of_a_queue_continues_past_corruption_and_reports_it() -> Result<()> {
     let store = Store::in_directory()?;
     let node = with_several_parts(&store)?;
     let mut publisher = Publisher::connect(node.broker.address)?;
@@ -255,7 +255,7 @@ fn restore_of_a_queue_continues_past_damage_and_reports_it() -> Result<()> {
     publisher.publish("other", 0..1, 100)?;
     let before = archived(&node.broker)?;
     publisher.connection.purge_queue("orders")?;
-    damage_message(&store.path("parts"), 30)?;
+    corruption_message(&store.path("parts"), 30)?;
 
     let time = before["latest"].as_str().context("a time")?;
     let command = ["restore-queue", "orders", "--time", time, "--accept-loss"];
@@ -270,13 +270,13 @@ fn restore_of_a_queue_continues_past_damage_and_reports_it() -> Result<()> {
 }
 
 #[test]
-fn records_that_are_damaged_before_their_upload_are_reported() -> Result<()> {
+fn records_that_are_corrupt_before_their_upload_are_reported() -> Result<()> {
     let store = Store::in_directory()?;
     let node = Node::start(&(store.section("backup", "destination") + "interval_seconds = 3600"))?;
     wait_for(&node.broker, |it| it["backup"]["state"] == "archiving")?;
     publish(&node.broker, 0..50)?;
     publish(&node.broker, 50..51)?;
-    damage_message(&node.directory.path().join("log"), 30)?;
+    corruption_message(&node.directory.path().join("log"), 30)?;
     assert_fails(node.run(&["full-backup"]), "corrupt records");
     assert_fails(node.run(&["demote"]), "corrupt records");
     wait_for_problem(&node.broker, "backup_failed", true)?;
@@ -310,7 +310,7 @@ fn demoted_broker_fills_an_emptied_destination_again() -> Result<()> {
 }
 
 #[test]
-fn full_backup_does_not_upload_a_damaged_checkpoint() -> Result<()> {
+fn full_backup_does_not_upload_a_corrupt_checkpoint() -> Result<()> {
     let store = Store::in_directory()?;
     let node = with_several_parts(&store)?;
     let log = node.directory.path().join("log");
@@ -329,7 +329,7 @@ fn full_backup_does_not_upload_a_damaged_checkpoint() -> Result<()> {
 }
 
 #[test]
-fn verification_marks_each_damaged_part_despite_a_time_in_the_future() -> Result<()> {
+fn verification_marks_each_corrupt_part_despite_a_time_in_the_future() -> Result<()> {
     let store = Store::in_directory()?;
     let node = with_backup(&store, &store.backup())?;
     let parts = store.objects("parts")?;

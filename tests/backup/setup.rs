@@ -256,7 +256,7 @@ fn flip_bit_at(path: &Path, offset: u64) -> Result<()> {
 }
 
 /// Flips a bit of a message of 1,000 bytes in each file of a directory that has it.
-pub(crate) fn damage_message(directory: &Path, number: u64) -> Result<()> {
+pub(crate) fn corruption_message(directory: &Path, number: u64) -> Result<()> {
     // Compression does not change these random bytes.
     let wanted = &body(number, 1_000)[100..132];
     let mut is_found = false;

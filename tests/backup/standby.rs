@@ -8,8 +8,8 @@ use warren_testkit::machine::process::retry;
 use warren_testkit::{Broker, Cluster, Connection, DataDirectory, HANG, request_as};
 
 use crate::setup::{
-    Node, Publisher, SMALL_LOG, Store, archived, damage_message, numbers, publish, take_messages,
-    wait_for, wait_for_progress, wait_for_reason,
+    Node, Publisher, SMALL_LOG, Store, archived, corruption_message, numbers, publish,
+    take_messages, wait_for, wait_for_progress, wait_for_reason,
 };
 
 const DEMOTION: &str = "/api/warren/backup/demotion";
@@ -209,7 +209,7 @@ fn standby_repairs_its_volume_before_it_takes_over() -> Result<()> {
     let standby = Node::start(&following)?;
     wait_for_reason(&standby, "has been demoted for more than")?;
     let files = standby.directory.path().join("restoring");
-    damage_message(&files, 30)?;
+    corruption_message(&files, 30)?;
     fs::remove_file(files.join("wal-00000001"))?;
 
     let standby = standby.restart(&format!("{following}promotion_token = {token:?}"))?;
@@ -254,7 +254,7 @@ fn standby_does_not_take_over_beside_a_backup_at_its_own_destination() -> Result
 }
 
 #[test]
-fn forced_standby_without_a_bucket_reports_the_damage_of_its_volume() -> Result<()> {
+fn forced_standby_without_a_bucket_reports_the_corruption_of_its_volume() -> Result<()> {
     let store = Store::in_directory()?;
     let following = format!("{}standby = true\n", store.source());
     let primary = Node::start(&store.backup())?;
@@ -268,8 +268,8 @@ fn forced_standby_without_a_bucket_reports_the_damage_of_its_volume() -> Result<
 
     let standby = standby.restart(&format!("{following}accept_loss = true"))?;
     let state = wait_for(&standby.broker, |state| state["restored"].is_object())?;
-    let damage = state["restored"]["corruption"].to_string();
-    assert!(damage.contains("wal-00000001"), "{state}");
+    let corruption = state["restored"]["corruption"].to_string();
+    assert!(corruption.contains("wal-00000001"), "{state}");
     assert!(
         Connection::with_channel(standby.broker.address)?
             .get("orders")?
@@ -279,7 +279,7 @@ fn forced_standby_without_a_bucket_reports_the_damage_of_its_volume() -> Result<
 }
 
 #[test]
-fn forced_standby_gets_the_moments_before_a_damaged_object() -> Result<()> {
+fn forced_standby_gets_the_moments_before_a_corrupt_object() -> Result<()> {
     let store = Store::in_directory()?;
     let following = format!("{}standby = true\n", store.source());
     let primary = Node::start(&store.backup())?;
@@ -291,7 +291,7 @@ fn forced_standby_gets_the_moments_before_a_damaged_object() -> Result<()> {
         archived(&primary.broker)?;
     }
     primary.broker.kill()?;
-    damage_message(&store.path("parts"), 10)?;
+    corruption_message(&store.path("parts"), 10)?;
 
     let standby = standby.restart(&format!("{following}accept_loss = true"))?;
     wait_for(&standby.broker, |state| state["restored"].is_object())?;

@@ -1,7 +1,7 @@
 //! Backups of real broker processes in a directory. `tests/system/backup` covers a real S3 server.
 
-mod damage;
-mod damage_without_writer;
+mod corruption;
+mod corruption_without_writer;
 mod histories;
 mod lost_cluster;
 mod lost_records;
@@ -165,7 +165,7 @@ fn old_objects_are_deleted_unless_the_window_needs_them() -> Result<()> {
 }
 
 #[test]
-fn damaged_or_missing_object_fails_verification_and_restore() -> Result<()> {
+fn corrupt_or_missing_object_fails_verification_and_restore() -> Result<()> {
     let store = Store::in_directory()?;
     let node = Node::start(&store.backup())?;
     publish(&node.broker, 0..100)?;
@@ -174,9 +174,9 @@ fn damaged_or_missing_object_fails_verification_and_restore() -> Result<()> {
 
     let part = store.objects("parts")?.pop().context("a part")?;
     let intact = fs::read(&part)?;
-    let mut damaged = intact.clone();
-    damaged[intact.len() / 2] ^= 1;
-    fs::write(&part, damaged)?;
+    let mut corrupt = intact.clone();
+    corrupt[intact.len() / 2] ^= 1;
+    fs::write(&part, corrupt)?;
     assert_fails(store.run("verify", &[]), "does not match its checksum");
     assert_fails(store.restore(None), "does not match its checksum");
     fs::remove_file(&part)?;

@@ -150,7 +150,7 @@ fn log_of_a_running_node_can_be_inspected() -> Result<()> {
 }
 
 #[test]
-fn unfinished_write_of_a_killed_node_is_no_damage() -> Result<()> {
+fn unfinished_write_of_a_killed_node_is_no_corruption() -> Result<()> {
     let directory = DataDirectory::new()?;
     let broker = Broker::start_with_config(&directory, "[log]\nsegment_bytes = 1048576\n")?;
     let mut connection = publish_orders(&broker, 3)?;
@@ -226,7 +226,7 @@ fn flipped_bit_is_reported_and_costs_one_message() -> Result<()> {
 }
 
 #[test]
-fn damaged_checkpoint_is_reported() -> Result<()> {
+fn corrupt_checkpoint_is_reported() -> Result<()> {
     let directory = DataDirectory::new()?;
     let broker = Broker::start_with_config(
         &directory,

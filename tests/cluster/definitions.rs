@@ -18,7 +18,7 @@ fn write_definitions(path: &Path, password: &str) -> Result<()> {
 }
 
 /// Lets another node lead, and checks that `app` then has this password.
-fn expect_password_after_hand_over(cluster: &Cluster, password: &str) -> Result<()> {
+fn expect_password_after_leadership_transfer(cluster: &Cluster, password: &str) -> Result<()> {
     cluster.wait_until_complete()?;
     let last = cluster.leader()?;
     cluster.command(&["cluster", "hand-over"])?;
@@ -48,11 +48,11 @@ fn new_leader_loads_each_change_of_the_file_once() -> Result<()> {
     cluster
         .node(cluster.leader()?)?
         .put("/api/users/app", &user)?;
-    expect_password_after_hand_over(&cluster, "changed")?;
+    expect_password_after_leadership_transfer(&cluster, "changed")?;
 
     for password in ["second", "first"] {
         write_definitions(path, password)?;
-        expect_password_after_hand_over(&cluster, password)?;
+        expect_password_after_leadership_transfer(&cluster, password)?;
     }
     Ok(())
 }
@@ -66,7 +66,7 @@ fn mistake_in_the_file_ends_no_running_node() -> Result<()> {
     let policy = json!({"name": "short", "pattern": "", "definition": {"max-lenght": 1}});
     fs::write(path, json!({"policies": [policy]}).to_string())?;
 
-    expect_password_after_hand_over(&cluster, "first")?;
+    expect_password_after_leadership_transfer(&cluster, "first")?;
     assert!(reports_problem(&cluster)?);
     cluster.wait_until_complete()?;
 
@@ -92,7 +92,7 @@ fn older_copy_of_the_file_is_not_loaded() -> Result<()> {
     for (host, is_outdated) in [(&updated, false), (&outdated, true)] {
         fs::remove_file(&link)?;
         symlink(host, &link)?;
-        expect_password_after_hand_over(&cluster, "new")?;
+        expect_password_after_leadership_transfer(&cluster, "new")?;
         assert_eq!(reports_problem(&cluster)?, is_outdated);
     }
     Ok(())

@@ -43,7 +43,7 @@ fn node_with_a_new_volume_is_ready_when_another_volume_can_be_replaced() -> Resu
 #[test]
 fn health_command_checks_the_follower_on_which_it_runs() -> Result<()> {
     let cluster = Cluster::start(3)?;
-    let [damaged, intact] = cluster.followers()?[..] else {
+    let [corrupt, intact] = cluster.followers()?[..] else {
         bail!("two nodes follow");
     };
     let is_healthy = |node| {
@@ -51,9 +51,9 @@ fn health_command_checks_the_follower_on_which_it_runs() -> Result<()> {
         let arguments = [OsStr::new("health"), OsStr::new("--data-dir"), directory];
         Ok(Broker::output(&arguments)?.status.success())
     };
-    wait_until(HANG, || is_healthy(damaged))?;
-    fs::remove_dir_all(cluster.directory(damaged).path().join("log"))?;
-    wait_until(HANG, || Ok(!is_healthy(damaged)?)).context("a node without a log is healthy")?;
+    wait_until(HANG, || is_healthy(corrupt))?;
+    fs::remove_dir_all(cluster.directory(corrupt).path().join("log"))?;
+    wait_until(HANG, || Ok(!is_healthy(corrupt)?)).context("a node without a log is healthy")?;
     wait_until(HANG, || is_healthy(intact))
 }
 

@@ -552,7 +552,7 @@ fn rabbitmqctl_describes_the_node_of_its_host() -> Result<()> {
 }
 
 #[test]
-fn drain_fails_if_a_hand_over_takes_the_messages_of_its_client() -> Result<()> {
+fn drain_fails_if_a_leadership_transfer_takes_the_messages_of_its_client() -> Result<()> {
     let cluster = Cluster::start(3)?;
     let leader = cluster.node(cluster.leader()?)?;
     let mut worker = connect_publisher(leader.address, "jobs")?;

@@ -106,7 +106,7 @@ pub(crate) struct Leader {
     /// The committed records that the shards have received.
     pub(crate) released: Vec<RecordId>,
     /// True if the replay has continued without damaged records, and so without later settlements.
-    pub(crate) has_skipped_damage: bool,
+    pub(crate) has_skipped_corruption: bool,
 }
 
 /// Maximum number of segments whose messages are rewritten after a checkpoint. As in the broker, they need an eighth of the
@@ -200,16 +200,16 @@ impl Leader {
     /// Replays the log and starts the shards.
     pub(crate) fn start(mut log: Log<FaultyDisk>, consensus: Consensus) -> Self {
         let mut replayed = shards::empty_shards();
-        let mut has_skipped_damage = false;
+        let mut has_skipped_corruption = false;
         log.replay(|found| {
-            has_skipped_damage |= matches!(found, Recovered::Damaged { .. });
+            has_skipped_corruption |= matches!(found, Recovered::Corrupt { .. });
             shards::replay(found, &mut replayed);
         })
         .expect("the log of a new leader is readable");
         let mut bodies = LogBodies {
             log: log.reader(),
             others: Vec::new(),
-            damaged: 0,
+            corrupt: 0,
         };
         let shards = start_shards(replayed, &mut bodies);
         consensus.step(|member| member.serve(log.end()));
@@ -233,7 +233,7 @@ impl Leader {
             gathered: 0,
             pending_links: PendingLinks::default(),
             released: Vec::new(),
-            has_skipped_damage,
+            has_skipped_corruption,
         }
     }
 

@@ -49,7 +49,7 @@ impl Node {
             location: None,
             time_of_day: Duration::ZERO,
             random: openings,
-            damage: None,
+            corruption: None,
             proof: None,
         };
         let consensus = Consensus::new(file, log.terms().clone(), start);

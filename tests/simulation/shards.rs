@@ -88,7 +88,7 @@ pub(crate) fn replay(found: Recovered, shards: &mut Shards) {
             *last = snapshot.last;
             *shard = Shard::restore(&snapshot.payload).expect("a snapshot can be read");
         }
-        Recovered::Damaged {
+        Recovered::Corrupt {
             tag,
             position,
             stamp,
@@ -205,7 +205,7 @@ pub(crate) struct LogBodies {
     /// The volumes of the other nodes, which supply damaged messages. The broker waits until it reaches them.
     pub(crate) others: Vec<FaultyDisk>,
     /// Number of messages that have failed their check.
-    pub(crate) damaged: usize,
+    pub(crate) corrupt: usize,
 }
 
 impl BodyReader for LogBodies {
@@ -213,7 +213,7 @@ impl BodyReader for LogBodies {
         if let Some((_, message)) = read_intact(&self.log, at) {
             return Some(message);
         }
-        self.damaged += 1;
+        self.corrupt += 1;
         self.others.iter().find_map(|disk| {
             let segment = disk.contents(&file_name(at.segment))?;
             let command = segment.get(at.offset as usize..)?.get(..at.len as usize)?;

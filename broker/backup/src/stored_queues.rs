@@ -205,8 +205,8 @@ impl LogReplay for PartialReplay<'_> {
         self.state.compaction(at, bytes)
     }
 
-    fn damaged(&mut self, shard: Option<ShardId>, at: Place, bytes: &[u8]) {
-        self.state.damaged(shard, at, bytes);
+    fn corrupt(&mut self, shard: Option<ShardId>, at: Place, bytes: &[u8]) {
+        self.state.corrupt(shard, at, bytes);
     }
 }
 

@@ -106,7 +106,7 @@ impl Upload<'_> {
 
     /// Returns whether the uploaded range of a segment is still intact on disk.
     fn is_intact(&self, segment: u32, file: &StoredFile) -> bool {
-        let corrupt = self.log.damaged_ranges(segment, 0..file.end() as u32);
+        let corrupt = self.log.corrupt_ranges(segment, 0..file.end() as u32);
         corrupt.is_ok_and(|ranges| ranges.is_empty())
     }
 
@@ -134,7 +134,7 @@ impl Upload<'_> {
         if start >= end {
             return Ok(());
         }
-        let corrupt = self.log.damaged_ranges(segment, start as u32..end as u32)?;
+        let corrupt = self.log.corrupt_ranges(segment, start as u32..end as u32)?;
         let chunks = stream::iter(ranges(start, end)).map(|(offset, len)| {
             let position = Position {
                 segment,

@@ -53,7 +53,7 @@ pub use era::is_later_era;
 pub use event::{Event, Rejection, Resignation, Stop, Wait, WaitReason};
 pub use log_terms::{LogTerms, RecordId};
 pub use member_file::{
-    Damage, MEMBERS_MAX, MemberFile, MemberFileError, Members, Membership, OldRecords, SLOT_LEN,
+    Corruption, MEMBERS_MAX, MemberFile, MemberFileError, Members, Membership, OldRecords, SLOT_LEN,
 };
 pub use message::{Ballot, Batch, Body, Message, ProcessId, Standing, Support};
 pub use node::{

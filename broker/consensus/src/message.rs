@@ -127,7 +127,7 @@ pub enum Ballot {
     /// An ordinary election, held when followers stop hearing from the leader.
     Election,
     /// An election for a leadership transfer. The old leader has stepped down, so voters needn't wait for its lease to expire.
-    HandOver,
+    LeadershipTransfer,
     /// An election by an unproven majority that has given up [waiting](crate::WAIT) for the other nodes.
     AfterWait,
     /// A sole voter elects itself, because no other nodes are configured or it has been allowed to lead without them.

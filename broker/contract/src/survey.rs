@@ -35,7 +35,7 @@ pub struct NodeState {
     /// True if the node has damage that the others have not repaired without a leader. Its vote counts only together with
     /// those of all voters.
     #[serde(default)]
-    pub stays_damaged: bool,
+    pub stays_corrupt: bool,
     /// True if the node knows that a recovery has continued the cluster without it.
     #[serde(default)]
     pub is_superseded: bool,
@@ -54,7 +54,7 @@ pub enum LogState {
     /// The node has not finished the copy of another log.
     Incomplete,
     /// The node cannot open its log. The record is the last readable one, if it is known.
-    Damaged(Option<LastRecord>),
+    Corrupt(Option<LastRecord>),
     /// The node has a log, but has lost its member file. The record is the last readable one, if it is known.
     WithoutMemberFile(Option<LastRecord>),
     /// The node has opened its log, which ends with this record.
@@ -149,7 +149,7 @@ impl Survey {
         }
         match state.log {
             LogState::Empty | LogState::Incomplete => None,
-            LogState::Damaged(last) | LogState::WithoutMemberFile(last) => {
+            LogState::Corrupt(last) | LogState::WithoutMemberFile(last) => {
                 Some((last.unwrap_or_default(), false))
             }
             LogState::Open(last) => Some((last, true)),
@@ -191,7 +191,7 @@ impl Survey {
         }
         if found.len() + unknown < voters.len() {
             // A voter is gone, so no election has the votes of all.
-            found.retain(|state| !state.stays_damaged);
+            found.retain(|state| !state.stays_corrupt);
         }
         found.retain(|state| state.can_vouch);
         2 * (found.len() + unknown) > voters.len()
@@ -201,7 +201,7 @@ impl Survey {
 impl NodeState {
     /// Returns false if the node cannot open its log without a leader.
     fn may_lead(&self) -> bool {
-        !self.stays_damaged || matches!(self.log, LogState::Open(_))
+        !self.stays_corrupt || matches!(self.log, LogState::Open(_))
     }
 }
 
@@ -219,14 +219,14 @@ impl ListedNode {
             _ if state.has_leader => "has a leader".to_owned(),
             LogState::Empty => "is empty".to_owned(),
             LogState::Incomplete => "has an unfinished copy of the log".to_owned(),
-            LogState::Damaged(last) => format!("has a damaged log {}", up_to(last)),
+            LogState::Corrupt(last) => format!("has a damaged log {}", up_to(last)),
             LogState::WithoutMemberFile(last) => {
                 format!("has lost its member file, and has a log {}", up_to(last))
             }
             LogState::Open(last) if state.is_superseded => {
                 format!("has a log from before a recovery, {}", up_to(Some(last)))
             }
-            LogState::Open(last) if state.stays_damaged => {
+            LogState::Open(last) if state.stays_corrupt => {
                 format!(
                     "has a log {}, and may have lost later records",
                     up_to(Some(last))
@@ -259,7 +259,7 @@ mod tests {
             generation: None,
             has_leader: false,
             can_vouch: true,
-            stays_damaged: false,
+            stays_corrupt: false,
             is_superseded: false,
             voters: Vec::new(),
             log: LogState::Empty,
@@ -360,25 +360,25 @@ mod tests {
     }
 
     #[test]
-    fn damaged_voter_counts_only_while_all_voters_may_exist() {
+    fn corrupt_voter_counts_only_while_all_voters_may_exist() {
         let node = |node| member(node, &[1, 2, 3], 9);
-        let mut damaged = node(2);
-        damaged.as_mut().unwrap().stays_damaged = true;
+        let mut corrupt = node(2);
+        corrupt.as_mut().unwrap().stays_corrupt = true;
         for (third, expected) in [
             (node(3), Diagnosis::MayElect),
             (SILENT, Diagnosis::MayElect),
             (empty(4), Diagnosis::QuorumLost),
         ] {
-            let survey = survey(&[node(1), damaged.clone(), third]);
+            let survey = survey(&[node(1), corrupt.clone(), third]);
             assert_eq!(survey.diagnosis(), expected, "{survey}");
         }
     }
 
     #[test]
     fn quorum_is_lost_if_no_voter_can_open_its_log() {
-        let mut damaged = with_log(member(1, &[1], 0), LogState::Damaged(None));
-        damaged.as_mut().unwrap().stays_damaged = true;
-        let survey = survey(&[damaged, empty(4), empty(5)]);
+        let mut corrupt = with_log(member(1, &[1], 0), LogState::Corrupt(None));
+        corrupt.as_mut().unwrap().stays_corrupt = true;
+        let survey = survey(&[corrupt, empty(4), empty(5)]);
         assert_eq!(survey.diagnosis(), Diagnosis::QuorumLost);
     }
 
@@ -412,15 +412,15 @@ mod tests {
     #[test]
     fn best_survivor_has_the_newest_whole_log_of_the_latest_generation() {
         let node = |node, index| member(node, &[1, 2, 3], index);
-        let damaged = |index| {
+        let corrupt = |index| {
             with_log(
                 node(1, 0),
-                LogState::Damaged(Some(LastRecord { term: 1, index })),
+                LogState::Corrupt(Some(LastRecord { term: 1, index })),
             )
         };
         assert_eq!(best(&[node(1, 8), node(2, 9), node(3, 9)]).unwrap(), "1");
-        assert_eq!(best(&[damaged(9), node(2, 9)]).unwrap(), "1");
-        assert_eq!(best(&[damaged(10), node(2, 9)]).unwrap(), "0");
+        assert_eq!(best(&[corrupt(9), node(2, 9)]).unwrap(), "1");
+        assert_eq!(best(&[corrupt(10), node(2, 9)]).unwrap(), "0");
         let mut recovered = member(2, &[2], 5);
         recovered.as_mut().unwrap().generation = Some(7);
         assert_eq!(best(&[node(1, 9), recovered]).unwrap(), "1");

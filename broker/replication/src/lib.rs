@@ -9,7 +9,7 @@
 //! 2. Call [`Member::set_time`] before every other method. [`Member::next_tick`] says when the next timer is due.
 //! 3. After each call, check [`Member::next_output`] for what to save and send, [`Member::next_committed`] for records that the
 //!    shards may apply, and [`Member::view`] for whether this node leads, follows or must restart.
-//! 4. If the log is corrupt at startup, open it as a [`DamagedLog`] and repair it from the other nodes' [`OfferedLog`]s.
+//! 4. If the log is corrupt at startup, open it as a [`CorruptLog`] and repair it from the other nodes' [`OfferedLog`]s.
 //! 5. As a follower, write the leader's records with [`FollowerLog`].
 //! 6. Once elected, write the [`FirstRecord`], and start serving clients when it commits.
 //! 7. As the leader, report the log's progress to [`Member::written`] and [`Member::synced`], and run one [`RecordSender`] per
@@ -48,7 +48,7 @@ pub use lost_leader::LostLeader;
 pub use member::{Change, MEMBERS_SHARD, Member, Progress, Rank, SharedMember, Timeouts, View};
 pub use record_sender::{FromLeader, LinkError, RecordSender, last_for_checkpoint};
 pub use repair::{
-    DamagedLog, FoundRecords, MemberAnswer, NextStep, OfferedLog, OtherLogs, Repaired, Source,
+    CorruptLog, FoundRecords, MemberAnswer, NextStep, OfferedLog, OtherLogs, Repaired, Source,
     ask_members, repair_segment,
 };
 pub use slots::{SlotWrite, Slots};

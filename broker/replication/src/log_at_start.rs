@@ -1,6 +1,6 @@
 //! Opens a node's log at startup, and classifies what went wrong if that fails.
 
-use warren_consensus::{Damage, MemberFile, Membership, RecordId};
+use warren_consensus::{Corruption, MemberFile, Membership, RecordId};
 use warren_storage::{Disk, LogError, last_readable_record, synced_end};
 
 /// Marks the log as corrupt in `content` if its synced-end file [is missing](synced_end::is_lost), because a lost tail can't be
@@ -14,7 +14,7 @@ pub fn note_lost_synced_end(content: &mut MemberFile, disk: &impl Disk) -> Resul
     if content.pending_copy.is_some() || is_only_voter || !synced_end::is_lost(disk)? {
         return Ok(false);
     }
-    content.add_damage(last_readable_record(disk)?);
+    content.add_corruption(last_readable_record(disk)?);
     Ok(true)
 }
 
@@ -23,8 +23,8 @@ pub fn note_lost_synced_end(content: &mut MemberFile, disk: &impl Disk) -> Resul
 pub enum LogAtStart<L> {
     /// The log opened normally.
     Opened(L),
-    /// Some records are corrupt and need [repair](crate::DamagedLog) from other nodes. Holds the last readable record.
-    Damaged(RecordId),
+    /// Some records are corrupt and need [repair](crate::CorruptLog) from other nodes. Holds the last readable record.
+    Corrupt(RecordId),
     /// The end of the log is lost, so the node must copy the leader's log.
     Unreadable,
     /// The node must copy the leader's log, because it is new or decided to before restarting.
@@ -36,22 +36,22 @@ impl<L> LogAtStart<L> {
     pub fn opened(&self) -> Option<&L> {
         match self {
             Self::Opened(log) => Some(log),
-            Self::Damaged(_) | Self::Unreadable | Self::Replaced => None,
+            Self::Corrupt(_) | Self::Unreadable | Self::Replaced => None,
         }
     }
 
-    /// Returns the value for [`Start::damage`](warren_consensus::Start::damage).
-    pub fn damage(&self) -> Option<Damage> {
+    /// Returns the value for [`Start::corruption`](warren_consensus::Start::corruption).
+    pub fn corruption(&self) -> Option<Corruption> {
         match self {
             Self::Opened(_) | Self::Replaced => None,
-            Self::Damaged(last) => Some(Damage { last: Some(*last) }),
-            Self::Unreadable => Some(Damage { last: None }),
+            Self::Corrupt(last) => Some(Corruption { last: Some(*last) }),
+            Self::Unreadable => Some(Corruption { last: None }),
         }
     }
 
     /// Opens the log by calling `open`, which must also apply the log's latest membership change to its argument.
     ///
-    /// If `open` fails, `damaged_end` receives the error. It returns the last record of the corrupt log, `None` if the end is
+    /// If `open` fails, `corrupt_end` receives the error. It returns the last record of the corrupt log, `None` if the end is
     /// lost, or the error itself if corruption wasn't the cause.
     ///
     /// # Errors
@@ -59,7 +59,7 @@ impl<L> LogAtStart<L> {
     pub fn find<E>(
         content: &mut MemberFile,
         open: impl FnOnce(&mut Membership) -> Result<L, E>,
-        damaged_end: impl FnOnce(E) -> Result<Option<RecordId>, E>,
+        corrupt_end: impl FnOnce(E) -> Result<Option<RecordId>, E>,
     ) -> Result<Self, E> {
         if content.pending_copy.is_some() {
             return Ok(Self::Replaced);
@@ -70,8 +70,8 @@ impl<L> LogAtStart<L> {
                 content.membership = membership;
                 Ok(Self::Opened(log))
             }
-            Err(error) => match damaged_end(error)? {
-                Some(last) => Ok(Self::Damaged(last)),
+            Err(error) => match corrupt_end(error)? {
+                Some(last) => Ok(Self::Corrupt(last)),
                 None => Ok(Self::Unreadable),
             },
         }
@@ -94,10 +94,13 @@ mod tests {
     }
 
     #[test]
-    fn log_that_does_not_open_is_damage() {
-        assert_eq!(find(None, Ok(())).damage(), None);
+    fn log_that_does_not_open_is_corruption() {
+        assert_eq!(find(None, Ok(())).corruption(), None);
         for last in [Some(RecordId { term: 2, index: 7 }), None] {
-            assert_eq!(find(None, Err(last)).damage(), Some(Damage { last }));
+            assert_eq!(
+                find(None, Err(last)).corruption(),
+                Some(Corruption { last })
+            );
         }
     }
 

@@ -33,7 +33,7 @@ pub enum LinkError {
     Deleted(RecordId),
     /// This segment contains corrupt records. Repair it, then call [`RecordSender::repaired`].
     #[error("message log segment {0} contains corrupt records")]
-    Damaged(u32),
+    Corrupt(u32),
     /// This segment is corrupt, and no node can currently repair it.
     #[error("message log segment {0} is corrupt, and no node can currently repair it")]
     Unrepaired(u32),
@@ -147,7 +147,7 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
             Repaired::Completely => Ok(()),
             Repaired::NotYet => Err(LinkError::Unrepaired(segment)),
             Repaired::Partly => {
-                if let Some(end) = self.record_behind_damage(segment)? {
+                if let Some(end) = self.record_behind_corruption(segment)? {
                     // Don't skip uncommitted records, or every follower could discard its log for one that has lost records. If
                     // commits stay blocked, this node steps down, and the next leader doesn't need them.
                     if end.index > self.member.read(|member| member.node.committed()) {
@@ -161,11 +161,11 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
     }
 
     /// Returns a record from which followers can resume without needing any of the corrupt records in `segment`.
-    fn record_behind_damage(&self, segment: u32) -> Result<Option<RecordId>, LogError> {
+    fn record_behind_corruption(&self, segment: u32) -> Result<Option<RecordId>, LogError> {
         if let Some(end) = self.log.end_of_segment(segment) {
             return Ok(Some(end));
         }
-        let last_part = self.log.damaged_parts(segment)?.pop();
+        let last_part = self.log.corrupt_parts(segment)?.pop();
         Ok(last_part.and_then(|part| part.last.or(part.next)))
     }
 
@@ -243,12 +243,12 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
     /// a follower connects before a new leader has written the first replicated records of a segment.
     fn fail(&mut self, error: ReadError) -> LinkError {
         self.pieces = None;
-        let damaged = match &error {
+        let corrupt = match &error {
             ReadError::Corrupt { position } => Some(position.segment),
             ReadError::Io { position, source } if is_bad_sector(source) => Some(position.segment),
             _ => None,
         };
-        match damaged {
+        match corrupt {
             Some(segment) if !self.is_repaired => self.request_repair(segment),
             _ => error.into(),
         }
@@ -258,7 +258,7 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
     /// failed repair doesn't cause a loop.
     fn request_repair(&mut self, segment: u32) -> LinkError {
         self.is_repaired = true;
-        LinkError::Damaged(segment)
+        LinkError::Corrupt(segment)
     }
 }
 
@@ -420,7 +420,7 @@ mod tests {
         let error = sender
             .next(1_000)
             .expect_err("the segment has another header");
-        assert!(matches!(error, LinkError::Damaged(0)), "{error}");
+        assert!(matches!(error, LinkError::Corrupt(0)), "{error}");
         let next = sender.next(1_000).expect("the log is intact");
         assert!(matches!(next, Some(FromLeader::Piece(next)) if next.piece == copied));
     }

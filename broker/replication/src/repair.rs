@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use warren_consensus::{Listed, Node, NodeId, RecordId};
 use warren_storage::{
-    DamagedPart, Disk, Log, LogError, LogReader, Missing, OpenError, Options, Position, ReadError,
+    CorruptPart, Disk, Log, LogError, LogReader, Missing, OpenError, Options, Position, ReadError,
     Recovered, disk::is_no_space, is_bad_sector,
 };
 
@@ -16,7 +16,7 @@ use crate::member::SharedMember;
 /// Access to the other members' logs.
 pub trait OtherLogs {
     /// Returns the records of `part` from the first member that has them. See [`ask_members`].
-    fn records(&self, part: &DamagedPart) -> FoundRecords;
+    fn records(&self, part: &CorruptPart) -> FoundRecords;
 
     /// Reports that a repair didn't stick on this node's disk, so the node depends on the other members' copies.
     fn report_failed_repair(&self) {}
@@ -24,7 +24,7 @@ pub trait OtherLogs {
 
 /// `None` stands for a node with no peers, which holds the only copy of its log.
 impl<T: OtherLogs> OtherLogs for Option<T> {
-    fn records(&self, part: &DamagedPart) -> FoundRecords {
+    fn records(&self, part: &CorruptPart) -> FoundRecords {
         match self {
             Some(others) => others.records(part),
             None => FoundRecords::Nobody,
@@ -67,18 +67,18 @@ pub enum Source<'a> {
 /// Asks each node in turn for the records in `part`, until one has them. `ask` may block.
 pub fn ask_members(
     member: &impl SharedMember,
-    part: &DamagedPart,
-    mut ask: impl FnMut(Source<'_>, &DamagedPart) -> MemberAnswer,
+    part: &CorruptPart,
+    mut ask: impl FnMut(Source<'_>, &CorruptPart) -> MemberAnswer,
 ) -> FoundRecords {
     let asked = match member.read(|member| members_to_ask(&member.node)) {
         Ok(asked) => asked,
         Err(answer) => return answer,
     };
-    let last = member.read(|member| last_damaged_record(&member.node, part));
-    let part = &DamagedPart { last, ..*part };
+    let last = member.read(|member| last_corrupt_record(&member.node, part));
+    let part = &CorruptPart { last, ..*part };
     let own = member.read(|member| member.node.id());
     let members = member.members();
-    let mut reasons = vec![(own, Some(Missing::Damaged))];
+    let mut reasons = vec![(own, Some(Missing::Corrupt))];
     for node in asked {
         match ask(Source::Member(node), part) {
             Some(Ok(records)) => return FoundRecords::Records(records),
@@ -129,7 +129,7 @@ fn members_to_ask(node: &Node) -> Result<Vec<NodeId>, FoundRecords> {
 ///
 /// Another node only supplies records if it can verify that the logs match, using either the part's last record or the next one.
 /// Its log may end with the part, for example when the next record is this leader's first, and then only the last record works.
-fn last_damaged_record(node: &Node, part: &DamagedPart) -> Option<RecordId> {
+fn last_corrupt_record(node: &Node, part: &CorruptPart) -> Option<RecordId> {
     if let Some(last) = part.last {
         return Some(last);
     }
@@ -167,13 +167,13 @@ fn without_records(reasons: &[(NodeId, Option<Missing>)], voters: &[NodeId]) -> 
         return FoundRecords::Unknown;
     }
     // Only a majority can declare records lost. A minority may have lost uncommitted records, and must follow the others instead.
-    let damaged_voters = reasons
+    let corrupt_voters = reasons
         .iter()
-        .filter(|(node, reason)| voters.contains(node) && *reason == Some(Missing::Damaged))
+        .filter(|(node, reason)| voters.contains(node) && *reason == Some(Missing::Corrupt))
         .count();
     // A member whose checkpoint covers the records has lost nothing, and the others can copy its log.
     let is_checkpointed = answers.contains(&Some(Missing::Checkpointed));
-    if 2 * damaged_voters > voters.len() && !is_checkpointed {
+    if 2 * corrupt_voters > voters.len() && !is_checkpointed {
         return FoundRecords::Lost;
     }
     if answers.contains(&Some(Missing::Behind)) {
@@ -230,7 +230,7 @@ impl<D: Disk> OfferedLog<D> {
     ///
     /// # Errors
     /// Fails on a disk error.
-    pub fn records(&self, part: &DamagedPart, leads: bool) -> Result<MemberAnswer, LogError> {
+    pub fn records(&self, part: &CorruptPart, leads: bool) -> Result<MemberAnswer, LogError> {
         let answer = match self {
             Self::Readable(log) => log.offer(part)?,
             Self::Closed => return Ok(None),
@@ -280,8 +280,8 @@ fn unrepaired_parts<D: Disk>(
     reader: &LogReader<D>,
     segment: u32,
     others: &impl OtherLogs,
-) -> Result<Vec<(DamagedPart, FoundRecords)>, LogError> {
-    let mut parts = reader.damaged_parts(segment)?;
+) -> Result<Vec<(CorruptPart, FoundRecords)>, LogError> {
+    let mut parts = reader.corrupt_parts(segment)?;
     loop {
         let mut answers = Vec::new();
         let mut has_replaced = false;
@@ -296,7 +296,7 @@ fn unrepaired_parts<D: Disk>(
             return Ok(answers);
         }
         // Go round again, because one member may have supplied only some of a part's records and another may have the rest.
-        let remaining = reader.damaged_parts(segment)?;
+        let remaining = reader.corrupt_parts(segment)?;
         if remaining == parts {
             others.report_failed_repair();
             return Ok(answers);
@@ -309,7 +309,7 @@ fn unrepaired_parts<D: Disk>(
 ///
 /// Every node could be corrupt in a different place. None of them could lead, even though each record is intact somewhere, so
 /// nodes repair each other before opening their logs.
-pub struct DamagedLog<D: Disk> {
+pub struct CorruptLog<D: Disk> {
     log: Log<D>,
     segments: BTreeSet<u32>,
 }
@@ -322,12 +322,12 @@ pub enum NextStep {
     /// Open the repaired log.
     Open,
     /// Open the log without these [lost parts](Options::lost_parts).
-    OpenWithout(Vec<DamagedPart>),
+    OpenWithout(Vec<CorruptPart>),
     /// Make a full copy of the leader's log.
     Copy,
 }
 
-impl<D: Disk> DamagedLog<D> {
+impl<D: Disk> CorruptLog<D> {
     /// Opens the log for repair, skipping corrupt records. `last` is the last readable record. Returns `None` if repairing
     /// records isn't enough and the node must make a full copy of the leader's log.
     ///
@@ -341,7 +341,7 @@ impl<D: Disk> DamagedLog<D> {
         };
         let mut segments = BTreeSet::new();
         let opened = Log::open(disk, options, |found| {
-            if let Recovered::Damaged { position, .. } = found {
+            if let Recovered::Corrupt { position, .. } = found {
                 segments.insert(position.segment);
             }
         });
@@ -394,8 +394,8 @@ impl<D: Disk> DamagedLog<D> {
 mod tests {
     use core::time::Duration;
 
-    use Missing::{Absent, Behind, Checkpointed, Damaged};
-    use warren_consensus::{Damage, LogTerms, MemberFile, ProcessId, Start};
+    use Missing::{Absent, Behind, Checkpointed, Corrupt};
+    use warren_consensus::{Corruption, LogTerms, MemberFile, ProcessId, Start};
 
     use super::*;
 
@@ -413,7 +413,7 @@ mod tests {
             location: None,
             time_of_day: Duration::ZERO,
             random: 0,
-            damage: Some(Damage { last: None }),
+            corruption: Some(Corruption { last: None }),
             proof: None,
         };
         let mut node = Node::start(file, LogTerms::default(), start);
@@ -430,19 +430,19 @@ mod tests {
     }
 
     #[test]
-    fn loss_is_accepted_only_if_all_answer_and_a_majority_has_the_damage() {
+    fn loss_is_accepted_only_if_all_answer_and_a_majority_has_the_corruption() {
         let voters = [1, 2, 3].map(NodeId);
         for (second, third, expected) in [
-            (Some(Damaged), Some(Damaged), "Lost"),
-            (Some(Damaged), Some(Behind), "Lost"),
-            (Some(Damaged), None, "Unknown"),
-            (Some(Damaged), Some(Checkpointed), "Nobody"),
+            (Some(Corrupt), Some(Corrupt), "Lost"),
+            (Some(Corrupt), Some(Behind), "Lost"),
+            (Some(Corrupt), None, "Unknown"),
+            (Some(Corrupt), Some(Checkpointed), "Nobody"),
             (Some(Absent), Some(Absent), "Nobody"),
             (Some(Behind), Some(Behind), "Unknown"),
         ] {
             let reasons: Vec<_> = voters
                 .into_iter()
-                .zip([Some(Damaged), second, third])
+                .zip([Some(Corrupt), second, third])
                 .collect();
             let found = without_records(&reasons, &voters);
             assert_eq!(format!("{found:?}"), expected, "{reasons:?}");

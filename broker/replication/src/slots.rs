@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_loses_no_vote() {
+    fn corruption_loses_no_vote() {
         let mut content = MemberFile::new(NodeId(1));
         let mut file = content.encode().repeat(2);
         let (mut slots, _) = Slots::read(&file).expect("it is new");
@@ -94,9 +94,9 @@ mod tests {
             content.term = term;
             content.revision = term;
             apply(&slots.save(&content), &mut file);
-            for damaged in [0, SLOT_LEN] {
+            for corrupt in [0, SLOT_LEN] {
                 let mut copied = check(file.clone(), &content);
-                copied[damaged..][..SLOT_LEN].fill(1);
+                copied[corrupt..][..SLOT_LEN].fill(1);
                 check(copied, &content);
             }
         }

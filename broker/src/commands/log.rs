@@ -155,12 +155,12 @@ fn text(directory: &Path, found: &Inspection, set_aside: &[String]) -> String {
         .tail
         .as_ref()
         .map_or_else(|| "unknown".to_owned(), end_text);
-    let damage = match found.fault_count {
+    let corruption = match found.fault_count {
         0 => "none".to_owned(),
         count => count.to_string(),
     };
     let mut text = format!(
-        "directory  {}\nend        {end}\ncorruption {damage}\n",
+        "directory  {}\nend        {end}\ncorruption {corruption}\n",
         directory.display()
     );
     for fault in &found.faults {

@@ -212,7 +212,7 @@ fn round(directory: &Path, len: usize, in_flight: usize) -> anyhow::Result<Measu
 fn payload_len(recovered: &Recovered) -> usize {
     match recovered {
         Recovered::Record { payload, .. } => payload.len(),
-        Recovered::Snapshot(_) | Recovered::Damaged { .. } => 0,
+        Recovered::Snapshot(_) | Recovered::Corrupt { .. } => 0,
     }
 }
 

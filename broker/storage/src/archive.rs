@@ -74,7 +74,7 @@ impl<D: Disk> Retention<D> {
     ///
     /// # Errors
     /// A disk operation fails.
-    pub fn damaged_ranges(
+    pub fn corrupt_ranges(
         &self,
         segment: u32,
         bytes: Range<u32>,
@@ -85,7 +85,7 @@ impl<D: Disk> Retention<D> {
         // The quick check also fails if `bytes` doesn't start at a record boundary, so scan the
         // whole segment to be sure.
         let reader = LogReader::new(Arc::clone(self.directory()));
-        let mut parts = reader.damaged_parts(segment)?;
+        let mut parts = reader.corrupt_parts(segment)?;
         parts.retain(|part| part.start < bytes.end && bytes.start < part.end);
         Ok(parts.iter().map(|part| part.start..part.end).collect())
     }

@@ -90,8 +90,8 @@ pub fn inspect<F: Files>(files: &F) -> Result<Inspection, OpenError> {
         }
         None => None,
     };
-    let damaged = inspector.found.fault_count > 0 && head.is_none();
-    inspector.inspect_segments(head.as_ref(), &listing.sequence, damaged)?;
+    let corrupt = inspector.found.fault_count > 0 && head.is_none();
+    inspector.inspect_segments(head.as_ref(), &listing.sequence, corrupt)?;
     inspector.check_end(synced, &listing.sequence)?;
     Ok(inspector.found)
 }
@@ -196,10 +196,10 @@ impl<'a, F: Files> Inspector<'a, F> {
         &mut self,
         head: Option<&Head>,
         sequence: &[u32],
-        damaged: bool,
+        corrupt: bool,
     ) -> Result<(), OpenError> {
         let first = head.map_or(0, |head| head.replay_from.segment);
-        self.find_missing(head, sequence, if damaged { None } else { Some(first) });
+        self.find_missing(head, sequence, if corrupt { None } else { Some(first) });
         let mut before: Option<SegmentHeader> = None;
         for &seq in sequence {
             let retained = head.and_then(|head| head.retained.get(&seq));

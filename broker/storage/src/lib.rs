@@ -28,12 +28,12 @@
 //! | --- | --- |
 //! | [`writer`], [`set_aside`] | the log thread and its bounded queue; quarantining records before they are removed |
 //! | [`log`], `archive`, [`inspection`] | appending, syncing, replicating and truncating; file access for backups; read-only checks |
-//! | [`piece`], `log_files`, [`damage`] | reading records for followers; copying a whole log to another node; repairing corruption |
+//! | [`piece`], `log_files`, [`corruption`] | reading records for followers; copying a whole log to another node; repairing corruption |
 //! | [`recovery`], [`retention`] | crash recovery; writing checkpoints and deleting segments |
 //! | [`reader`] | reading payloads by [`Position`], from any thread |
 //! | `directory` | the open segments and spare files |
 //! | [`checkpoint`], [`synced_end`], `options` | the checkpoint file; detecting a lost log tail; [`Options`] |
-//! | `damaged_part` | [`DamagedPart`], a range of corrupt records |
+//! | `corrupt_part` | [`CorruptPart`], a range of corrupt records |
 //! | [`segment`] | the on-disk format, and a single open segment |
 //! | [`faulty`] | an in-memory disk that simulates power cuts and I/O errors in tests |
 //! | [`disk`], `error`, `random` | the file system abstraction; error types; seeded random numbers |
@@ -41,8 +41,8 @@
 
 mod archive;
 pub mod checkpoint;
-pub mod damage;
-mod damaged_part;
+mod corrupt_part;
+pub mod corruption;
 mod directory;
 pub mod disk;
 mod error;
@@ -64,8 +64,8 @@ pub mod writer;
 
 pub use archive::{RecoveryFiles, change_owner, digest, lost_segments};
 pub use checkpoint::{Checkpoint, CheckpointPlan, Reclaimed, Retained, Snapshot};
-pub use damage::Missing;
-pub use damaged_part::DamagedPart;
+pub use corrupt_part::CorruptPart;
+pub use corruption::Missing;
 pub use disk::{
     DirectoryError, Disk, FileDisk, Files, ReadOnlyDirectory, Space, is_bad_sector, is_no_space,
 };

@@ -4,7 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 
 use warren_consensus::RecordId;
 
-use crate::damaged_part::DamagedPart;
+use crate::corrupt_part::CorruptPart;
 use crate::error::OpenError;
 use crate::random::mix;
 use crate::segment::{MAX_SEGMENT_LEN, RECORD_HEADER_LEN, SEGMENT_HEADER_LEN, SegmentHeader};
@@ -28,12 +28,12 @@ pub struct Options {
     /// [checkpoint is waiting for it](crate::Retention::use_spare_segment). Default: false.
     pub has_spare_segment: bool,
     /// Opens the log even if synced records are lost, reporting them as
-    /// [`Recovered::Damaged`](crate::Recovered::Damaged). Otherwise opening fails, which lets a
+    /// [`Recovered::Corrupt`](crate::Recovered::Corrupt). Otherwise opening fails, which lets a
     /// cluster node repair its log from a peer. Default: false.
     pub accepts_loss: bool,
     /// Corrupt ranges to skip during recovery, because no node in the cluster has those records any
     /// more. Any other corruption is still an error. Default: none.
-    pub lost_parts: Vec<DamagedPart>,
+    pub lost_parts: Vec<CorruptPart>,
     /// Opening fails, without deleting any segments, if the log ends before this record.
     pub required: RecordId,
     /// Seed for segment epochs. Default: random. Tests use a fixed seed to get reproducible files.

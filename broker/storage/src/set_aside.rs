@@ -211,7 +211,7 @@ pub fn set_aside_names(files: &impl Files) -> io::Result<Vec<String>> {
 }
 
 /// Visits the records of the quarantined set `name` in log order. Corrupt records and segments
-/// without a readable header are reported as [`Recovered::Damaged`].
+/// without a readable header are reported as [`Recovered::Corrupt`].
 ///
 /// # Errors
 /// A disk operation fails, or another version wrote the files.
@@ -261,7 +261,7 @@ fn visit_records<F: Files>(
         let payload = segment_reader.bytes(position.offset, position.len)?;
         let stamp = stamp(segment.epoch, header.id.term);
         if crc32c::crc32c(&payload) != header.crc_payload {
-            visit(Recovered::Damaged {
+            visit(Recovered::Corrupt {
                 tag: Some(header.tag),
                 position,
                 stamp,

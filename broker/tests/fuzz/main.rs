@@ -26,6 +26,6 @@ fn shard_recovers_from_any_bytes() {
 }
 
 #[test]
-fn log_recovers_from_damaged_files() {
+fn log_recovers_from_corrupt_files() {
     run(recovery::check, &seeds::recovery(), 5_000);
 }

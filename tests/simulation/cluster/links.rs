@@ -113,7 +113,7 @@ impl Process {
     ) -> Result<Option<Frame>, LinkError> {
         match sender {
             Sender::Records(records) => match records.next(1 + env.random.below(6_000) as u32) {
-                Err(LinkError::Damaged(segment)) => {
+                Err(LinkError::Corrupt(segment)) => {
                     let log = self.log().ok_or(LinkError::Ended)?.reader();
                     let repaired = repair_segment(&log, segment, &ReachableLogs(self, env));
                     records.repaired(segment, repaired.expect("the disk works"))?;

@@ -164,7 +164,7 @@ fn leader_restarts_beside_a_follower_with_a_full_volume() -> Result<()> {
 }
 
 #[test]
-fn hand_over_avoids_a_follower_that_is_low_on_space() -> Result<()> {
+fn leadership_transfer_avoids_a_follower_that_is_low_on_space() -> Result<()> {
     // The order of the followers must not decide.
     for (low, healthy) in [(0, 1), (1, 0)] {
         let volume = || DataDirectory::on_volume(128);
@@ -199,7 +199,7 @@ fn follower_takes_over_when_only_the_leaders_volume_is_full() -> Result<()> {
 }
 
 #[test]
-fn hand_over_is_refused_if_no_follower_stores_messages() -> Result<()> {
+fn leadership_transfer_is_refused_if_no_follower_stores_messages() -> Result<()> {
     let volume = || DataDirectory::on_volume(64);
     let mut cluster = Cluster::start_on(vec![volume()?, volume()?, volume()?], "", "")?;
     let followers = cluster.followers()?;

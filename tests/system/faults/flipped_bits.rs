@@ -110,7 +110,7 @@ fn flip_bits_of_bodies(directory: &Path, count: u64, random: &mut Random) -> Res
 }
 
 #[test]
-fn damage_with_a_second_copy_costs_a_single_broker_nothing() -> Result<()> {
+fn corruption_with_a_second_copy_costs_a_single_broker_nothing() -> Result<()> {
     let seed = start_seed();
     println!("seed {seed}");
     let mut random = Random(seed);
@@ -138,7 +138,7 @@ fn damage_with_a_second_copy_costs_a_single_broker_nothing() -> Result<()> {
 }
 
 #[test]
-fn heavy_damage_costs_a_single_broker_only_damaged_messages() -> Result<()> {
+fn heavy_corruption_costs_a_single_broker_only_corrupt_messages() -> Result<()> {
     const MESSAGES: u64 = 5_000;
     let seed = start_seed();
     println!("seed {seed}");
@@ -170,16 +170,16 @@ fn heavy_damage_costs_a_single_broker_only_damaged_messages() -> Result<()> {
             next += 1;
         }
         missing += MESSAGES - next;
-        let damaged = broker.metric("warren_log_damaged_messages_total")?;
+        let corrupt = broker.metric("warren_log_damaged_messages_total")?;
         let lost_parts = broker.metric("warren_log_lost_parts_total")?;
         println!(
-            "{missing} of {MESSAGES} messages lost, {damaged} reported, and {lost_parts} parts of the log"
+            "{missing} of {MESSAGES} messages lost, {corrupt} reported, and {lost_parts} parts of the log"
         );
         ensure!(
             (1..=200).contains(&missing),
             "200 flipped bits have cost {missing} messages"
         );
-        ensure!(damaged + lost_parts > 0.0, "the loss is not reported");
+        ensure!(corrupt + lost_parts > 0.0, "the loss is not reported");
     }
     Ok(())
 }

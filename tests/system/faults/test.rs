@@ -6,7 +6,7 @@ mod busy_consumers;
 mod cluster;
 mod cluster_volumes;
 mod copies;
-mod damaged_nodes;
+mod corrupt_nodes;
 mod dead_letters;
 mod disk;
 mod fanout;

@@ -332,8 +332,11 @@ impl Demote {
             return Err(CommandError::new(purpose, 1, reason, ERRORS));
         }
         check_records(backup, purpose)?;
-        if let Some(damage) = &backup.corruption {
-            stderr::print_line(&format!("warning: {}", escape_control_characters(damage)));
+        if let Some(corruption) = &backup.corruption {
+            stderr::print_line(&format!(
+                "warning: {}",
+                escape_control_characters(corruption)
+            ));
         }
         // The demotion restarts the node, which then loses the deleted files.
         match problem(&self.client, &[UNVERIFIED, "files_missing"])? {

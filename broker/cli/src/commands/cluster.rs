@@ -4,7 +4,7 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::json;
-use warren_contract::members::{HAND_OVER_PATH, LIMIT_PATH, Member, MembersLimit, PATH};
+use warren_contract::members::{LEADERSHIP_TRANSFER_PATH, LIMIT_PATH, Member, MembersLimit, PATH};
 
 use crate::management_client::{ADMINISTRATOR, Call, ManagementClient};
 use crate::output::{Format, OutputFlags, escape_control_characters};
@@ -80,7 +80,13 @@ impl MembersCommand {
             Self::HandOver(HandOver { client }) => {
                 let what = "cannot transfer leadership";
 
-                change(client, what, Method::PUT, HAND_OVER_PATH, Bytes::new())
+                change(
+                    client,
+                    what,
+                    Method::PUT,
+                    LEADERSHIP_TRANSFER_PATH,
+                    Bytes::new(),
+                )
             }
         }
     }

@@ -304,9 +304,9 @@ mod tests {
 
     #[test]
     fn user_chooses_between_a_corrupt_log_and_an_older_one() {
-        let mut damaged = voter(1, 0, false);
-        damaged["log"] = json!({"damaged": {"term": 1, "index": 8}});
-        let survey = survey([Value::Null, damaged, voter(2, 7, false)]);
+        let mut corrupt = voter(1, 0, false);
+        corrupt["log"] = json!({"corrupt": {"term": 1, "index": 8}});
+        let survey = survey([Value::Null, corrupt, voter(2, 7, false)]);
         let refusal = choose(&survey, true, None).unwrap_err().to_string();
         for pod in ["orders-1", "orders-2"] {
             assert!(refusal.contains(&format!("--from {pod}")), "{refusal}");

@@ -17,7 +17,7 @@ pub struct Rules {
     /// A process is proven once it holds a committed record that the leader wrote after the process started.
     pub proof_needs_new_record: bool,
     /// A node with known corruption doesn't take part in an election after the wait.
-    pub damaged_node_waits: bool,
+    pub corrupt_node_waits: bool,
     /// An election after the wait skips a random number of terms.
     pub wait_skips_terms: bool,
     /// The first record after an election that followed the wait is marked. If the leader's log has a mark after the truncation
@@ -43,7 +43,7 @@ impl Rules {
         votes_are_bound_to_processes: true,
         unproven_acknowledgements_are_ignored: true,
         proof_needs_new_record: true,
-        damaged_node_waits: true,
+        corrupt_node_waits: true,
         wait_skips_terms: true,
         mark_of_leader_is_reported: true,
         own_mark_is_reported: true,

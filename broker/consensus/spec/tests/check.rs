@@ -216,7 +216,7 @@ mod one_rule_missing {
     #[test]
     fn damaged_node_that_does_not_wait_loses_a_record() {
         let rules = Rules {
-            damaged_node_waits: false,
+            corrupt_node_waits: false,
             ..Rules::ALL
         };
         assert_violated(NO_LOSS, rules, SMALL);

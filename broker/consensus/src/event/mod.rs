@@ -182,7 +182,7 @@ pub enum Resignation {
     },
     /// Leadership was transferred to this other node.
     #[error("leadership was transferred to node {}", .0.0)]
-    HandedOver(NodeId),
+    Transferred(NodeId),
     /// A majority responds to heartbeats, but records aren't reaching it.
     #[error(
         "the followers respond to heartbeats but are not receiving records; check whether the network drops large packets (MTU) \

@@ -22,7 +22,7 @@ pub enum WaitReason {
     /// This node has stopped participating in the cluster.
     Stopped(Stop),
     /// This node's log is corrupt.
-    Damaged,
+    Corrupt,
     /// This node must first copy the log from a leader.
     NoLog,
     /// This node is missing records that it knows to be committed.
@@ -43,7 +43,7 @@ impl fmt::Display for Wait {
         f.write_str(match self.reason {
             WaitReason::Stopped(stop) => return stop.fmt(f),
             WaitReason::Unproven => return self.explain_timed_wait(f),
-            WaitReason::Damaged => {
+            WaitReason::Corrupt => {
                 "This node's message log is corrupt, so it can only help elect a leader if all other nodes vote too"
             }
             WaitReason::NoLog => "This node is new or too far behind, and is waiting for a leader to copy the message log from",

@@ -54,7 +54,7 @@ mod flag {
     pub(super) const COPIES_LOG: u32 = 1;
     pub(super) const LEADS_ALONE: u32 = 1 << 1;
     pub(super) const SETS_LOG_ASIDE: u32 = 1 << 2;
-    pub(super) const DAMAGED: u32 = 1 << 3;
+    pub(super) const CORRUPT: u32 = 1 << 3;
     pub(super) const KNOWS_LAST_RECORD: u32 = 1 << 4;
     pub(super) const NEEDS_NEW_ID: u32 = 1 << 5;
 }
@@ -174,12 +174,12 @@ impl Membership {
 
 /// Marks a node whose log is corrupt, and so may be missing records that the node has acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Damage {
+pub struct Corruption {
     /// The last record that the log held, or `None` if even that is unknown.
     pub last: Option<RecordId>,
 }
 
-impl Damage {
+impl Corruption {
     /// Combines two instances of corruption into the worst case of both.
     pub(crate) fn and(self, other: Self) -> Self {
         let last = match (self.last, other.last) {
@@ -225,7 +225,7 @@ pub struct MemberFile {
     /// from the log. This is a lower bound: later records may be committed too.
     pub committed: LogTerms,
     /// Set when the log has lost or discarded records, and cleared once the node is proven again.
-    pub damage: Option<Damage>,
+    pub corruption: Option<Corruption>,
     /// Set while the log is being replaced with a full copy of the leader's, during which the log files are incomplete.
     pub pending_copy: Option<OldRecords>,
     /// Allows a sole voter to start its next term without hearing from the other configured nodes. Starting a term clears it.
@@ -243,7 +243,7 @@ pub enum MemberFileError {
         "both copies in the member file are corrupt, so this node's vote cannot be recovered. Remove the node from the cluster, \
          then restart it with an empty data directory"
     )]
-    Damaged,
+    Corrupt,
     /// The file was written in an unsupported format version.
     #[error(
         "the member file uses format version {0}, but this binary only supports version {VERSION}. Run the Warren version that \
@@ -254,18 +254,18 @@ pub enum MemberFileError {
 
 impl MemberFile {
     /// Marks the log as corrupt: it may have lost records after `last`, its last readable one. Save the file afterwards.
-    pub fn add_damage(&mut self, last: Option<RecordId>) {
+    pub fn add_corruption(&mut self, last: Option<RecordId>) {
         // If the log ends before a known commit, its tail is definitely gone and the true end is unknown.
         let last = last.filter(|last| *last >= self.committed.end());
-        self.merge_damage(Damage { last });
+        self.merge_corruption(Corruption { last });
         self.revision += 1;
     }
 
-    /// Merges `damage` with any earlier corruption that the node hasn't recovered from yet.
-    pub(crate) fn merge_damage(&mut self, damage: Damage) {
-        self.damage = match self.damage {
-            Some(earlier) => Some(earlier.and(damage)),
-            None => Some(damage),
+    /// Merges `corruption` with any earlier corruption that the node hasn't recovered from yet.
+    pub(crate) fn merge_corruption(&mut self, corruption: Corruption) {
+        self.corruption = match self.corruption {
+            Some(earlier) => Some(earlier.and(corruption)),
+            None => Some(corruption),
         };
     }
 
@@ -282,7 +282,7 @@ impl MemberFile {
             term: 0,
             vote: None,
             committed: LogTerms::default(),
-            damage: None,
+            corruption: None,
             pending_copy: None,
             may_lead_alone: false,
             membership: Membership::default(),
@@ -347,14 +347,16 @@ impl MemberFile {
     }
 
     fn flags(&self) -> u32 {
-        let knows_last_record = self.damage.is_some_and(|damage| damage.last.is_some());
+        let knows_last_record = self
+            .corruption
+            .is_some_and(|corruption| corruption.last.is_some());
         let sets_log_aside = self.pending_copy == Some(OldRecords::SetAside);
         let mut flags = 0;
         for (is_set, bit) in [
             (self.pending_copy.is_some(), flag::COPIES_LOG),
             (self.may_lead_alone, flag::LEADS_ALONE),
             (sets_log_aside, flag::SETS_LOG_ASIDE),
-            (self.damage.is_some(), flag::DAMAGED),
+            (self.corruption.is_some(), flag::CORRUPT),
             (knows_last_record, flag::KNOWS_LAST_RECORD),
             (self.needs_new_id, flag::NEEDS_NEW_ID),
         ] {
@@ -371,7 +373,7 @@ impl MemberFile {
     /// Panics if the members don't fit in a slot, which takes more than [`MEMBERS_MAX`] of them.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(SLOT_LEN);
-        let last_before_damage = self.damage.and_then(|damage| damage.last);
+        let last_before_corruption = self.corruption.and_then(|corruption| corruption.last);
         let flags = self.flags();
         put(&mut bytes, MAGIC);
         put(&mut bytes, u64::from(VERSION) | u64::from(flags) << 32);
@@ -383,7 +385,7 @@ impl MemberFile {
         put(&mut bytes, self.node.0);
         put(&mut bytes, self.term);
         put(&mut bytes, vote);
-        put_record(&mut bytes, last_before_damage.unwrap_or_default());
+        put_record(&mut bytes, last_before_corruption.unwrap_or_default());
         put_record(&mut bytes, self.membership.changed_by);
         let Membership {
             current,
@@ -420,16 +422,16 @@ impl MemberFile {
                 // An invalid slot sorts before any valid one.
                 Err(_) => None,
             })
-            .unwrap_or(Err(MemberFileError::Damaged))
+            .unwrap_or(Err(MemberFileError::Corrupt))
     }
 
     fn decode_slot(slot: &[u8]) -> Result<Self, MemberFileError> {
         let Some((mut body, crc)) = slot.split_at_checked(SLOT_LEN - 4) else {
-            return Err(MemberFileError::Damaged);
+            return Err(MemberFileError::Corrupt);
         };
         let is_intact = crc32c::crc32c(body).to_le_bytes() == crc;
         if !is_intact || take(&mut body) != Some(MAGIC) {
-            return Err(MemberFileError::Damaged);
+            return Err(MemberFileError::Corrupt);
         }
         let header = take(&mut body).unwrap_or_default();
         let version = header as u32;
@@ -437,7 +439,7 @@ impl MemberFile {
         if version != VERSION {
             return Err(MemberFileError::Version(version));
         }
-        Self::take(&mut body, flags).ok_or(MemberFileError::Damaged)
+        Self::take(&mut body, flags).ok_or(MemberFileError::Corrupt)
     }
 
     fn take(body: &mut &[u8], flags: u32) -> Option<Self> {
@@ -450,7 +452,7 @@ impl MemberFile {
         let node = take(body)?;
         let term = take(body)?;
         let vote = take(body)?;
-        let last_before_damage = take_record(body)?;
+        let last_before_corruption = take_record(body)?;
         let changed_by = take_record(body)?;
         let mut membership = Membership {
             current: Members::take_nodes(body)?,
@@ -464,8 +466,8 @@ impl MemberFile {
         let committed = take_terms(body)?;
         let location = NonZeroU64::new(take(body)?);
         let has = |bit: u32| flags & bit != 0;
-        let damage = Damage {
-            last: has(flag::KNOWS_LAST_RECORD).then_some(last_before_damage),
+        let corruption = Corruption {
+            last: has(flag::KNOWS_LAST_RECORD).then_some(last_before_corruption),
         };
         let old_records = if has(flag::SETS_LOG_ASIDE) {
             OldRecords::SetAside
@@ -483,7 +485,7 @@ impl MemberFile {
             term,
             vote: (vote != 0).then_some(NodeId(vote)),
             committed,
-            damage: has(flag::DAMAGED).then_some(damage),
+            corruption: has(flag::CORRUPT).then_some(corruption),
             pending_copy: has(flag::COPIES_LOG).then_some(old_records),
             may_lead_alone: has(flag::LEADS_ALONE),
             membership,

@@ -23,7 +23,7 @@ fn file() -> MemberFile {
         needs_new_id: true,
         location: NonZeroU64::new(11),
         committed: committed(),
-        damage: Some(Damage {
+        corruption: Some(Corruption {
             last: Some(RecordId {
                 term: 4,
                 index: 1000,
@@ -73,30 +73,30 @@ fn largest_cluster_fits_into_a_slot() {
 }
 
 #[test]
-fn one_damaged_or_old_slot_is_harmless() {
+fn one_corrupt_or_old_slot_is_harmless() {
     let mut file = file();
     let old = file.encode();
     file.revision += 1;
     file.term += 1;
     let new = file.encode();
-    let mut damaged = new.clone();
-    damaged[70] ^= 1;
+    let mut corrupt = new.clone();
+    corrupt[70] ^= 1;
     for slots in [
         [&old, &new],
         [&new, &old],
-        [&new, &damaged],
-        [&damaged, &new],
+        [&new, &corrupt],
+        [&corrupt, &new],
     ] {
         let bytes: Vec<u8> = slots.into_iter().flatten().copied().collect();
         assert_eq!(MemberFile::decode(&bytes), Ok(file.clone()));
     }
     for bytes in [
         vec![],
-        damaged.clone(),
-        [damaged.clone(), damaged].concat(),
+        corrupt.clone(),
+        [corrupt.clone(), corrupt].concat(),
         vec![0; 10],
     ] {
-        assert_eq!(MemberFile::decode(&bytes), Err(MemberFileError::Damaged));
+        assert_eq!(MemberFile::decode(&bytes), Err(MemberFileError::Corrupt));
     }
 }
 

@@ -237,7 +237,7 @@ impl Node {
                 }
                 return;
             }
-            Ballot::Election | Ballot::HandOver => is_safe,
+            Ballot::Election | Ballot::LeadershipTransfer => is_safe,
             Ballot::AfterWait => is_safe || self.has_willing_majority(candidacy),
             Ballot::Alone => true,
         };
@@ -328,7 +328,7 @@ impl Node {
             return Some(Rejection::Stopped);
         }
         // The leader may still hold its lease, except in a leadership transfer, where it has already stepped down.
-        let is_silent = self.now >= self.silent_until || ballot == Ballot::HandOver;
+        let is_silent = self.now >= self.silent_until || ballot == Ballot::LeadershipTransfer;
         if self.is_leader() || !is_silent {
             return Some(Rejection::HasLeader);
         }
@@ -404,7 +404,7 @@ impl Node {
             self.outputs.push_back(Output::Resign);
             if !matches!(
                 reason,
-                Resignation::HandedOver(_) | Resignation::HigherTerm { .. }
+                Resignation::Transferred(_) | Resignation::HigherTerm { .. }
             ) {
                 for replica in self.replicas().to_vec() {
                     self.send(replica.node, Body::Resigned);

@@ -231,14 +231,14 @@ impl Node {
     /// [`append`](Self::append) fails, although the log itself may still write records and send them to the successor.
     ///
     /// Returns false if this node is not the leader, or `to` is not another voter.
-    pub fn hand_over(&mut self, to: NodeId) -> bool {
+    pub fn transfer_leadership(&mut self, to: NodeId) -> bool {
         let is_voter = self.members().voters.contains(&to) && to != self.id();
         let Ok(leadership) = self.leadership() else {
             return false;
         };
         if is_voter {
             leadership.successor = Some(to);
-            self.finish_hand_over();
+            self.finish_leadership_transfer();
         }
         is_voter
     }
@@ -408,7 +408,7 @@ impl Node {
         {
             replica.acknowledge(index, now);
             self.update_commit();
-            self.finish_hand_over();
+            self.finish_leadership_transfer();
         }
     }
 
@@ -441,7 +441,7 @@ impl Node {
         self.note_commit(RecordId { term, index });
     }
 
-    fn finish_hand_over(&mut self) {
+    fn finish_leadership_transfer(&mut self) {
         let end = self.log.end().index;
         let Role::Leader(leadership) = &self.role else {
             return;
@@ -456,7 +456,7 @@ impl Node {
             .any(|replica| replica.node == successor && replica.synced >= end);
         if has_all_records {
             self.send(successor, Body::TakeOver);
-            self.resign(Resignation::HandedOver(successor));
+            self.resign(Resignation::Transferred(successor));
         }
     }
 

@@ -33,7 +33,7 @@ use core::time::Duration;
 
 use crate::event::{Event, Resignation, Stop};
 use crate::log_terms::{LogTerms, RecordId};
-use crate::member_file::{Damage, MemberFile, Members, Membership};
+use crate::member_file::{Corruption, MemberFile, Members, Membership};
 use crate::message::{Ballot, Body, Message, ProcessId};
 use crate::node_id::NodeId;
 use crate::timing::{ELECTION_TIMEOUT, SILENCE};
@@ -104,7 +104,7 @@ pub struct Start {
     /// Randomness for picking the first term of a new era.
     pub random: u64,
     /// Set if the log is too corrupt to open. Call [`Node::open_log`] once it has been repaired or replaced.
-    pub damage: Option<Damage>,
+    pub corruption: Option<Corruption>,
     /// The result of [`Node::proof`], if the broker re-executed itself within the same OS process.
     pub proof: Option<Proof>,
 }
@@ -131,7 +131,7 @@ pub struct Node {
     location: Option<NonZeroU64>,
     is_proven: bool,
     /// Corruption that kept the log from opening. Not persisted, so that a full repair leaves no trace.
-    damage_at_start: Option<Damage>,
+    corruption_at_start: Option<Corruption>,
     stop: Option<Stop>,
     /// The configured addresses, with the latest probe result for each.
     listed: BTreeMap<String, Listed>,
@@ -213,7 +213,7 @@ impl Node {
             process: start.process,
             location: start.location,
             is_proven: false,
-            damage_at_start: start.damage,
+            corruption_at_start: start.corruption,
             stop: None,
             listed: BTreeMap::new(),
             supporters: BTreeMap::new(),
@@ -338,7 +338,9 @@ impl Node {
                 is_idle,
             } => self.count_answer(from, sent, process, standing, is_idle),
             Body::Acknowledge { link, index } => self.count_synced(from, link, index),
-            Body::TakeOver if self.can_lead() => self.campaign(Candidacy::new(Ballot::HandOver)),
+            Body::TakeOver if self.can_lead() => {
+                self.campaign(Candidacy::new(Ballot::LeadershipTransfer))
+            }
             Body::Resigned => self.leader_disconnected(now, message.term),
             Body::TakeOver | Body::Outdated => {}
         }

@@ -10,7 +10,7 @@ use super::{Node, Role};
 use crate::era::is_later_era;
 use crate::event::{Resignation, Stop};
 use crate::log_terms::{LogTerms, RecordId};
-use crate::member_file::{COMMITTED_TERMS_MAX, Damage, Membership, OldRecords};
+use crate::member_file::{COMMITTED_TERMS_MAX, Corruption, Membership, OldRecords};
 use crate::message::{Batch, Body};
 use crate::node_id::NodeId;
 
@@ -250,7 +250,7 @@ impl Node {
         // If a record that we never had is committed, a majority committed it without us. That majority holds all earlier records
         // too, so the cluster needs nothing from our log.
         let is_behind = leader.committed > committed && !self.log.contains(leader.committed);
-        if is_behind && self.damage_at_start.is_none() {
+        if is_behind && self.corruption_at_start.is_none() {
             self.replace_log(old_records);
         } else {
             self.abandon_log(old_records);
@@ -263,7 +263,7 @@ impl Node {
         if self.last_held().is_some_and(|last| leader.contains(last)) {
             return OldRecords::Delete;
         }
-        if self.damage_at_start.is_none()
+        if self.corruption_at_start.is_none()
             && let Some(common) = leader.records.last_common(&self.log)
             && let Some(next) = leader.records.at(common.index + 1)
         {
@@ -285,7 +285,7 @@ impl Node {
     /// Like [`begin_copy`](Self::begin_copy), but for an unusable log that may hold records the cluster needs. The node is marked
     /// as corrupt, because it will be missing records that it acknowledged.
     pub fn abandon_log(&mut self, old_records: OldRecords) {
-        self.file.merge_damage(Damage {
+        self.file.merge_corruption(Corruption {
             last: self.last_held(),
         });
         self.replace_log(old_records);
@@ -302,8 +302,8 @@ impl Node {
 
     /// Returns the last record on this node's disk, or `None` if the end of the log is unreadable.
     fn last_held(&self) -> Option<RecordId> {
-        match self.damage_at_start {
-            Some(damage) => damage.last,
+        match self.corruption_at_start {
+            Some(corruption) => corruption.last,
             None => Some(self.log.end()),
         }
     }
@@ -321,7 +321,7 @@ impl Node {
 
     /// Resumes with a repaired or freshly copied log, and the membership found in it.
     pub fn open_log(&mut self, log: LogTerms, membership: Membership) {
-        self.damage_at_start = None;
+        self.corruption_at_start = None;
         self.file.pending_copy = None;
         self.synced = log.end().index;
         self.log = log;

@@ -6,7 +6,7 @@
 use super::{Node, Role};
 use crate::event::{Event, Resignation, Stop};
 use crate::log_terms::{LogTerms, RecordId};
-use crate::member_file::{Damage, OldRecords};
+use crate::member_file::{Corruption, OldRecords};
 use crate::message::{Standing, Support};
 use crate::node_id::NodeId;
 
@@ -53,8 +53,8 @@ impl Node {
     }
 
     /// Returns any corruption that this node has detected. It clears once the log is repaired or the process is proven.
-    pub fn damage(&self) -> Option<Damage> {
-        match (self.file.damage, self.damage_at_start) {
+    pub fn corruption(&self) -> Option<Corruption> {
+        match (self.file.corruption, self.corruption_at_start) {
             (Some(earlier), Some(new)) => Some(earlier.and(new)),
             (earlier, new) => earlier.or(new),
         }
@@ -62,7 +62,7 @@ impl Node {
 
     /// Returns whether the log is open and complete. Until it is, the node can't lead or acknowledge records.
     pub fn has_log(&self) -> bool {
-        self.damage_at_start.is_none() && self.file.pending_copy.is_none()
+        self.corruption_at_start.is_none() && self.file.pending_copy.is_none()
     }
 
     /// Returns why this node has stopped participating in the cluster, if it has.
@@ -115,7 +115,7 @@ impl Node {
 
     /// Takes over the proven status from before a re-exec, provided that the log hasn't lost any records since.
     pub(super) fn inherit(&mut self, proof: Proof) {
-        let is_intact = self.has_log() && self.damage().is_none() && self.stopped().is_none();
+        let is_intact = self.has_log() && self.corruption().is_none() && self.stopped().is_none();
         self.is_proven = is_intact && proof.node == self.id() && self.log.end() >= proof.synced;
     }
 
@@ -129,7 +129,7 @@ impl Node {
             self.file.location = self.location;
             self.save();
         }
-        if self.file.damage.take().is_some() {
+        if self.file.corruption.take().is_some() {
             self.report(Event::Recovered);
             self.save();
         }
@@ -137,7 +137,7 @@ impl Node {
 
     /// Accepts the log as it is and clears any corruption, because there is no other node to recover lost records from.
     pub(super) fn accept_own_log(&mut self) {
-        self.file.damage = None;
+        self.file.corruption = None;
         if self.log.end() < self.file.committed.end() {
             self.file.committed = LogTerms::default();
         }
@@ -147,32 +147,32 @@ impl Node {
     pub(super) fn compare_log_with_commits(&mut self) {
         let end = self.log.end();
         let committed = self.file.committed.end();
-        if self.has_log() && end < committed && self.file.damage.is_none() {
-            self.file.damage = Some(Damage { last: None });
+        if self.has_log() && end < committed && self.file.corruption.is_none() {
+            self.file.corruption = Some(Corruption { last: None });
             self.report(Event::ShortLog { end, committed });
         }
     }
 
     /// Returns the [`Support`] that this node can give a candidate whose log ends at `end`.
     pub(super) fn support(&self, end: RecordId) -> Support {
-        let damage = self.damage();
+        let corruption = self.corruption();
         let knows_newer_log = self
             .newest_log
             .is_some_and(|newest| newest.end > end && self.running_time(self.now) < newest.until);
         Support {
             process: self.process,
             is_proven: self.is_proven,
-            may_omit_others: damage.is_none() && !knows_newer_log && !self.waits_for_all_nodes,
+            may_omit_others: corruption.is_none() && !knows_newer_log && !self.waits_for_all_nodes,
             has_compared: self.has_compared(end),
         }
     }
 
     /// Returns whether a log ending at `end` is known to cover every record that this node has lost.
     fn has_compared(&self, end: RecordId) -> bool {
-        let Some(damage) = self.damage() else {
+        let Some(corruption) = self.corruption() else {
             return true;
         };
-        let Some(last) = damage.last else {
+        let Some(last) = corruption.last else {
             // We don't know where our log ended, so we may have lost any record.
             return false;
         };

@@ -25,8 +25,8 @@ impl Node {
         if self.leader().is_some() {
             return None;
         }
-        if self.damage().is_some() {
-            return Some(WaitReason::Damaged);
+        if self.corruption().is_some() {
+            return Some(WaitReason::Corrupt);
         }
         if !self.has_log() {
             return Some(WaitReason::NoLog);

@@ -244,7 +244,7 @@ impl RoundRobinRecipient<'_, '_> {
             None => self.skipped.push(SkippedMessage {
                 position,
                 consumer,
-                reason: SkipReason::Damaged,
+                reason: SkipReason::Corrupt,
             }),
         }
         true

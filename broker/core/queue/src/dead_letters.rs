@@ -175,7 +175,7 @@ impl Queue {
             return;
         }
         let Some(message) = context.source.message(found.body) else {
-            return self.remove_damaged(position, context);
+            return self.remove_corrupt(position, context);
         };
         fifo.start(dead_letter, context.credit.take(&message));
         let event = Event::DeadLetter(DeadLetter {

@@ -199,7 +199,7 @@ pub(super) struct SkippedMessage {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum SkipReason {
     /// The message is corrupt.
-    Damaged,
+    Corrupt,
     /// An earlier message with the same ordering key is not settled.
     BehindKey { redelivered: bool },
 }
@@ -258,7 +258,7 @@ impl Recipient for RoundRobinRecipient<'_, '_> {
                     consumer,
                     reason: match other {
                         Some(_) => SkipReason::BehindKey { redelivered },
-                        None => SkipReason::Damaged,
+                        None => SkipReason::Corrupt,
                     },
                 });
             }
@@ -338,7 +338,7 @@ pub(super) struct GetRecipient<'a, 's> {
     pub(super) source: &'a mut MessageSource<'s>,
     pub(super) got: Option<Delivery>,
     /// Position of the message if it turned out to be corrupt.
-    pub(super) damaged: Option<u64>,
+    pub(super) corrupt: Option<u64>,
 }
 
 impl Recipient for GetRecipient<'_, '_> {
@@ -356,6 +356,6 @@ impl Recipient for GetRecipient<'_, '_> {
     fn take(&mut self, found: FoundMessage) {
         let position = found.position;
         self.got = self.source.delivery(self.queue, found);
-        self.damaged = self.got.is_none().then_some(position);
+        self.corrupt = self.got.is_none().then_some(position);
     }
 }

@@ -173,7 +173,7 @@ pub struct ShardOutput {
     /// Number of [marks](super::ShardInput::Mark) whose earlier commands are committed.
     pub marks: usize,
     /// One entry per corrupt message, naming the queue that dropped it.
-    pub damaged: Vec<QueueId>,
+    pub corrupt: Vec<QueueId>,
     /// Number of message copies that subscriber queues rejected, by queue.
     pub dropped_copies: BTreeMap<QueueId, u64>,
     /// Number of messages dropped for lack of a dead-letter exchange, by queue. They either exceeded the delivery limit

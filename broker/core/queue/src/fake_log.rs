@@ -103,7 +103,7 @@ impl FakeLog {
     }
 
     /// Flips a bit of the first message with this body.
-    pub fn damage(&mut self, body: &str) {
+    pub fn corrupt(&mut self, body: &str) {
         for payload in &mut self.payloads {
             let mut windows = payload.windows(body.len());
             if let Some(at) = windows.position(|window| window == body.as_bytes()) {

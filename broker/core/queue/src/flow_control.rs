@@ -50,7 +50,7 @@ impl CompletionRate {
 
 impl Queue {
     /// Returns whether the queue's publishers should be slowed down.
-    pub(super) fn is_outrun(&self) -> bool {
+    pub(super) fn is_lagging(&self) -> bool {
         let ready = self.store.ready();
         if ready < BACKLOG || !self.is_stalled() {
             return false;

@@ -419,7 +419,7 @@ impl Queue {
             scanned += skipped.len();
             for message in &skipped {
                 match message.reason {
-                    SkipReason::Damaged => self.remove_damaged(message.position, context),
+                    SkipReason::Corrupt => self.remove_corrupt(message.position, context),
                     SkipReason::BehindKey { redelivered } => {
                         self.put_behind_key(message.position, redelivered, context)
                     }
@@ -512,7 +512,7 @@ impl Queue {
     }
 
     /// Removes a corrupt message, unless a no-ack delivery has already removed it, and reports the corruption.
-    fn remove_damaged(&mut self, position: u64, context: &mut QueueContext<'_>) {
+    fn remove_corrupt(&mut self, position: u64, context: &mut QueueContext<'_>) {
         let range = PositionRange {
             first: position,
             len: 1,
@@ -524,7 +524,7 @@ impl Queue {
             true
         });
         self.finish_key(position);
-        context.out.damaged.push(self.id);
+        context.out.corrupt.push(self.id);
     }
 
     /// Takes the first ready message for `basic.get`. Returns `None` if the connection `is_drained`.
@@ -608,7 +608,7 @@ impl Queue {
             ack_mode: Some(ack_mode),
             source: &mut context.source,
             got: None,
-            damaged: None,
+            corrupt: None,
         };
         let due = self
             .features
@@ -621,10 +621,10 @@ impl Queue {
                 .deliver_at(position, now_ms, &mut getter, settlements),
             None => self.store.deliver(now_ms, &mut getter, settlements),
         };
-        let damaged = getter.damaged;
+        let corrupt = getter.corrupt;
         *got = getter.got;
-        if let Some(position) = damaged {
-            self.remove_damaged(position, context);
+        if let Some(position) = corrupt {
+            self.remove_corrupt(position, context);
             return true;
         }
         if let (None, Some(token)) = (&got, token) {
@@ -657,7 +657,7 @@ impl Queue {
                 .try_transition(position, from, to, context.settlements)
         });
         if removed.is_some() {
-            context.out.damaged.push(self.id);
+            context.out.corrupt.push(self.id);
         }
     }
 

@@ -89,7 +89,7 @@ impl Queue {
                 location, shared, ..
             } = read.record;
             let Some(message) = context.source.message(Body::Log { location, shared }) else {
-                context.out.damaged.push(self.id);
+                context.out.corrupt.push(self.id);
                 continue;
             };
             let key = self.consumers.record_delivery(number, message.size());

@@ -240,8 +240,8 @@ pub struct Session {
     confirm_generation: u64,
     /// Consumers whose delivery credit will be replenished at the next flush.
     grants_due: Vec<u32>,
-    /// See [`Self::set_memory_scarce`].
-    is_memory_scarce: bool,
+    /// See [`Self::set_memory_low`].
+    is_memory_low: bool,
     /// Channels that may have confirms to send.
     confirms_due: Vec<u16>,
     /// Queues that may hold messages or consumers of this connection.
@@ -291,7 +291,7 @@ impl Session {
             alarm: Alarm::default(),
             confirm_generation: 0,
             grants_due: Vec::new(),
-            is_memory_scarce: false,
+            is_memory_low: false,
             confirms_due: Vec::new(),
             used_queues: UsedQueues::default(),
             full_channels: FullChannels::new(now),
@@ -503,15 +503,15 @@ impl Session {
 
     /// Limits this connection's unacknowledged messages while the node is low on memory, because
     /// they cost a queue more memory than ready messages.
-    pub fn set_memory_scarce(&mut self, is_scarce: bool) {
-        self.is_memory_scarce = is_scarce;
+    pub fn set_memory_low(&mut self, is_low: bool) {
+        self.is_memory_low = is_low;
     }
 
     /// Replenishes delivery credit. Call this once all output has been written to the socket. While
     /// memory is scarce, also call it after [`Self::receive`], which may have processed
     /// acknowledgements.
     pub fn handle_flush(&mut self, out: &mut SessionOutput) {
-        if self.is_memory_scarce && self.unacknowledged() > DELIVERY_CREDIT_MESSAGES.into() {
+        if self.is_memory_low && self.unacknowledged() > DELIVERY_CREDIT_MESSAGES.into() {
             return;
         }
         while let Some(serial) = self.grants_due.pop() {

@@ -10,8 +10,8 @@ pub(super) fn log_event(event: &Event) {
             info!(term, "there is no leader; starting a pre-vote");
         }
         Event::BecameCandidate { term, ballot } => {
-            let is_hand_over = *ballot == Ballot::HandOver;
-            info!(term, is_hand_over, "became candidate");
+            let is_leadership_transfer = *ballot == Ballot::LeadershipTransfer;
+            info!(term, is_leadership_transfer, "became candidate");
         }
         Event::Voted { term, candidate } => {
             info!(term, node = candidate.0, "voted for a candidate");

@@ -45,7 +45,7 @@
 //! - `other_logs`: repairs corrupt records from other nodes, including at startup.
 //! - `copies` and `log_transfer`: transfer checkpoints and, for new nodes, the whole log.
 //! - `membership`: adds and removes nodes.
-//! - `hand_over`: transfers leadership.
+//! - `leadership_transfer`: transfers leadership.
 //! - `ports`, `leader_link` and `forwarding`: serve a follower's ports.
 //! - `status`: reports cluster state to probes, metrics and the management API.
 //! - `problems`: reports health issues such as lost records and stalled commits.
@@ -58,9 +58,9 @@ mod driver;
 mod events;
 mod follower;
 mod forwarding;
-mod hand_over;
 mod joining;
 mod leader_link;
+mod leadership_transfer;
 pub mod limits;
 mod listener;
 mod local_node;
@@ -126,11 +126,14 @@ impl Cluster {
     pub fn serve(&self, log: LogHandle, connections: Arc<Connections>, alarms: Arc<Alarms>) {
         let consensus = &self.node.consensus;
         tokio::spawn(forwarding::end_abandoned(consensus.clone(), connections));
-        tokio::spawn(hand_over::leave_slow_disk(
+        tokio::spawn(leadership_transfer::leave_slow_disk(
             Arc::clone(&self.node),
             log.clone(),
         ));
-        tokio::spawn(hand_over::leave_full_volume(Arc::clone(&self.node), alarms));
+        tokio::spawn(leadership_transfer::leave_full_volume(
+            Arc::clone(&self.node),
+            alarms,
+        ));
         tokio::spawn(append_proofs(consensus.clone(), log.clone()));
         // Only set once per process.
         let _ = self.node.writer.set(log);

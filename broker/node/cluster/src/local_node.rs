@@ -37,7 +37,7 @@ pub struct LocalNode {
     /// Serializes membership changes.
     pub(super) changes: Arc<tokio::sync::Mutex<()>>,
     /// Notify this to transfer leadership and shut down gracefully.
-    pub hand_over_request: Notify,
+    pub leadership_transfer_request: Notify,
     /// The [`LocalAccess`](warren_contract::local_access::LocalAccess) token, shared with followers so that commands work on
     /// their hosts too. Set once this node serves clients.
     pub local_token: OnceLock<String>,
@@ -64,7 +64,7 @@ impl LocalNode {
             log: OnceLock::new(),
             writer: OnceLock::new(),
             changes: Arc::default(),
-            hand_over_request: Notify::new(),
+            leadership_transfer_request: Notify::new(),
             local_token: OnceLock::new(),
         }
     }

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_file_is_an_error() {
+    fn corrupt_file_is_an_error() {
         let directory = tempfile::tempdir().expect("created");
         fs::write(
             directory.path().join("members"),

@@ -18,10 +18,10 @@ use warren_engine::node_log::log_check::{LogCheck, report_missing_files};
 use warren_engine::node_log::repair::{OtherCopies, PlacedCommand, StoredCommand};
 use warren_platform::blocking;
 use warren_replication::{
-    DamagedLog, FoundRecords, MemberAnswer, NextStep, NodeId, OfferedLog, OtherLogs, RecordId,
+    CorruptLog, FoundRecords, MemberAnswer, NextStep, NodeId, OfferedLog, OtherLogs, RecordId,
     SharedMember, Source, ask_members,
 };
-use warren_storage::{DamagedPart, FileDisk, Missing, Position, Retention, reader_of_segments};
+use warren_storage::{CorruptPart, FileDisk, Missing, Position, Retention, reader_of_segments};
 use warren_telemetry::problems::ProblemKind;
 
 use super::LocalNode;
@@ -34,7 +34,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay between attempts to replace a follower's checkpoint. It is long because each attempt transfers the whole file.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 
-const CHECKPOINT_DAMAGED: &str = "this node's checkpoint is corrupt, so the node cannot become the leader until it has \
+const CHECKPOINT_CORRUPT: &str = "this node's checkpoint is corrupt, so the node cannot become the leader until it has \
     fetched the leader's checkpoint. Replace the volume, because it has corrupted stored data";
 
 const REPAIR_FAILED: &str = "this node cannot read messages from its disk, even after a repair. Replace its volume. If the \
@@ -47,7 +47,7 @@ pub(super) struct PeerLogs(pub(super) Arc<LocalNode>);
 
 impl OtherLogs for PeerLogs {
     /// Do not call this from async tasks.
-    fn records(&self, part: &DamagedPart) -> FoundRecords {
+    fn records(&self, part: &CorruptPart) -> FoundRecords {
         ask_members(&self.0.consensus, part, |source, part| {
             self.ask(source, Purpose::IntactRecords(*part), part.len())
         })
@@ -142,24 +142,24 @@ impl LocalNode {
         self: &Arc<Self>,
         config: &Config,
         last: RecordId,
-    ) -> anyhow::Result<Option<Vec<DamagedPart>>> {
+    ) -> anyhow::Result<Option<Vec<CorruptPart>>> {
         if !self.repair_checkpoint(config, last).await? {
             return Ok(None);
         }
         let opened = block_in_place(|| {
             let (disk, options, _) = log::volume(config, self.dialer.identity.cluster)?;
-            anyhow::Ok(DamagedLog::open(disk, options, last)?)
+            anyhow::Ok(CorruptLog::open(disk, options, last)?)
         });
-        let Some(damaged) = opened?.map(Arc::new) else {
+        let Some(corrupt) = opened?.map(Arc::new) else {
             // Perhaps only the checkpoint was corrupt. If not, opening the log will fail and the node falls back to a full copy.
             return Ok(Some(Vec::new()));
         };
-        *self.offered_log.lock() = OfferedLog::Readable(damaged.reader());
+        *self.offered_log.lock() = OfferedLog::Readable(corrupt.reader());
         let lost_parts = loop {
             let has_leader = self.consensus.view().borrow().leader.is_some();
-            let damaged = Arc::clone(&damaged);
+            let corrupt = Arc::clone(&corrupt);
             let others = PeerLogs(Arc::clone(self));
-            match blocking::run(move || damaged.repair(&others, has_leader)).await?? {
+            match blocking::run(move || corrupt.repair(&others, has_leader)).await?? {
                 NextStep::Repeat => sleep(RETRY_INTERVAL).await,
                 NextStep::Copy => return Ok(None),
                 NextStep::Open => {
@@ -241,24 +241,24 @@ impl LocalNode {
     /// Scrubs a follower's log in the background, and replaces the checkpoint if it is corrupt. Never returns.
     pub(super) async fn check_log_of_follower(self: Arc<Self>, check: LogCheck) {
         let retention = check.retention.clone();
-        let damaged_checkpoint = Notify::new();
+        let corrupt_checkpoint = Notify::new();
         let checks = check.run(|segment| {
             // `None` is the checkpoint. Unrepairable messages in a segment are left for the leader to remove.
             if segment.is_none() {
-                damaged_checkpoint.notify_one();
+                corrupt_checkpoint.notify_one();
             }
         });
         let repairs = async {
             loop {
-                damaged_checkpoint.notified().await;
+                corrupt_checkpoint.notified().await;
                 let problems = &self.dialer.problems;
-                problems.set(ProblemKind::CheckpointDamaged, CHECKPOINT_DAMAGED);
+                problems.set(ProblemKind::CheckpointCorrupt, CHECKPOINT_CORRUPT);
                 while let Err(error) = self.install_leaders_checkpoint(&retention).await {
                     let error = format!("{error:#}");
                     debug!(error, "cannot replace the corrupt checkpoint");
                     sleep(CHECKPOINT_INTERVAL).await;
                 }
-                problems.clear(ProblemKind::CheckpointDamaged);
+                problems.clear(ProblemKind::CheckpointCorrupt);
             }
         };
         let files = report_missing_files(retention.clone(), self.dialer.problems.clone());

@@ -161,7 +161,7 @@ fn open_whole_log(disk: FileDisk, content: &MemberFile) -> anyhow::Result<Log<Fi
 
 #[cfg(test)]
 mod tests {
-    use warren_replication::{Damage, NodeId, OldRecords};
+    use warren_replication::{Corruption, NodeId, OldRecords};
     use warren_storage::Record;
 
     use super::*;
@@ -200,7 +200,7 @@ mod tests {
         );
         // The node has detected corruption, but hasn't started to copy another node's log.
         content.pending_copy = None;
-        content.damage = Some(Damage { last: Some(last) });
+        content.corruption = Some(Corruption { last: Some(last) });
         content.revision += 1;
         stored.save(&content).expect("written");
         recover_cluster(directory.path()).expect("recovered");
@@ -208,7 +208,7 @@ mod tests {
         assert_eq!(recovered.membership.current.voters, [content.node]);
         assert_eq!(recovered.membership.changed_by, last);
         assert!(recovered.generation > content.generation);
-        assert_eq!(recovered.damage, None);
+        assert_eq!(recovered.corruption, None);
         assert!(!recovered.may_lead_alone, "a snapshot could contain it");
 
         // The node has given up a duplicate id, and the other holder is lost before this one rejoins.

@@ -48,7 +48,7 @@ pub(super) async fn send_records(
                 }
             }
             Ok(None) => changes.changed().await?,
-            Err(LinkError::Damaged(segment)) => {
+            Err(LinkError::Corrupt(segment)) => {
                 let repaired = block_in_place(|| log.repair(segment))?;
                 records.repaired(segment, repaired)?;
             }
@@ -105,7 +105,7 @@ pub(super) async fn send_files(
     repair: &LogRepair,
 ) -> anyhow::Result<()> {
     set_transfer_options(&stream.socket().tcp())?;
-    let mut damaged_segments = Vec::new();
+    let mut corrupt_segments = Vec::new();
     for segment in retention.segments() {
         // Repair first, or the receiver could replace its intact copy with a corrupt one.
         let repaired = block_in_place(|| repair.repair(segment))?;
@@ -115,7 +115,7 @@ pub(super) async fn send_files(
             file_name(segment)
         );
         if repaired == Repaired::Partly {
-            damaged_segments.push(segment);
+            corrupt_segments.push(segment);
         }
     }
     let can_be_opened = block_in_place(|| {
@@ -133,7 +133,7 @@ pub(super) async fn send_files(
     // Read the membership after listing the files, so that they can't contain a newer change.
     let frame = wire::LogFrame {
         membership: consensus.membership(),
-        damaged_segments,
+        corrupt_segments,
     };
     wire::send(&mut stream, &frame).await?;
     log_transfer::send(&mut stream, files).await

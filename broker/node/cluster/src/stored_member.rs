@@ -42,9 +42,9 @@ impl StoredMember {
     /// Fails if the volume is not writable.
     pub fn open(data_dir: &Path, founds: bool, has_others: bool) -> anyhow::Result<Self> {
         let (stored, content) = match StoredMemberFile::open(data_dir, founds) {
-            Err(error) if error.downcast_ref() == Some(&MemberFileError::Damaged) => {
+            Err(error) if error.downcast_ref() == Some(&MemberFileError::Corrupt) => {
                 error!(error = format!("{error:#}"), "replacing the member file");
-                replace_damaged_file(data_dir, has_others)?
+                replace_corrupt_file(data_dir, has_others)?
             }
             Ok((stored, content)) if content.needs_new_id => {
                 let content = content.with_new_id(random_id());
@@ -160,7 +160,7 @@ pub fn permit_leading_alone(data_dir: &Path) -> anyhow::Result<()> {
 ///
 /// A node that has forgotten its vote could vote twice in one term, so it takes a new id and replaces its old self in the
 /// cluster. A standalone node keeps its log.
-fn replace_damaged_file(
+fn replace_corrupt_file(
     data_dir: &Path,
     has_others: bool,
 ) -> anyhow::Result<(StoredMemberFile, MemberFile)> {
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_member_file_is_replaced() {
+    fn corrupt_member_file_is_replaced() {
         let directory = tempfile::tempdir().expect("created");
         let (node, log) = crate::LocalNode::alone(directory.path());
         drop(log);

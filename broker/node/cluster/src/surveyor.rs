@@ -50,7 +50,7 @@ impl Surveyor {
                 generation: None,
                 has_leader: false,
                 can_vouch: false,
-                stays_damaged: false,
+                stays_corrupt: false,
                 is_superseded: false,
                 voters: Vec::new(),
                 log: log_of_new_node(&data_dir.join("log"))?,
@@ -202,8 +202,8 @@ impl LocalNode {
     pub(super) fn state(&self) -> NodeState {
         let view = *self.consensus.view().borrow();
         let silence = self.consensus.read(Member::silence);
-        let damage = self.consensus.read(|member| member.node().damage());
-        let has_lost_end = damage.is_some_and(|damage| damage.last.is_none());
+        let corruption = self.consensus.read(|member| member.node().corruption());
+        let has_lost_end = corruption.is_some_and(|corruption| corruption.last.is_none());
         // A leader that hasn't committed in its term doesn't count: it serves no clients, and may be waiting for a node that only
         // a recovery can remove.
         let has_commit = self
@@ -217,7 +217,7 @@ impl LocalNode {
             generation: Some(identity.generation),
             has_leader: view.leader.is_some() && silence < election_timeout && has_commit,
             can_vouch: view.stopped.is_none() && !has_lost_end,
-            stays_damaged: damage.is_some()
+            stays_corrupt: corruption.is_some()
                 && silence >= REPAIR_TIMEOUT
                 && !self.peers.has_new_connection(REPAIR_TIMEOUT),
             is_superseded: matches!(view.stopped, Some(Stop::Superseded { .. })),
@@ -230,9 +230,9 @@ impl LocalNode {
         let is_open = self.log.get().is_some();
         self.consensus.read(|member| {
             let node = member.node();
-            match node.damage() {
+            match node.corruption() {
                 _ if node.pending_copy().is_some() => LogState::Incomplete,
-                Some(damage) if !is_open => LogState::Damaged(damage.last.map(last_record)),
+                Some(corruption) if !is_open => LogState::Corrupt(corruption.last.map(last_record)),
                 _ => LogState::Open(last_record(node.log().end())),
             }
         })

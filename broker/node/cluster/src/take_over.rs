@@ -18,17 +18,17 @@ use warren_engine::node_log::repair::{LogRepair, OtherNodes};
 use warren_net::port::cannot_listen;
 use warren_platform::blocking;
 use warren_replication::{
-    Damage, FirstRecord, LogAtStart, LogTerms, Membership, RecordId, Repaired, SharedMember,
+    Corruption, FirstRecord, LogAtStart, LogTerms, Membership, RecordId, Repaired, SharedMember,
     note_lost_synced_end, repair_segment,
 };
 use warren_storage::{
-    DamagedPart, FileDisk, Log, OpenError, last_readable_record, reader_of_segments,
+    CorruptPart, FileDisk, Log, OpenError, last_readable_record, reader_of_segments,
 };
 use warren_telemetry::problems::ProblemKind;
 
 use super::follower::{Follower, SPACE_RETRY};
-use super::hand_over::leave_stalled_read;
 use super::joining::join_again;
+use super::leadership_transfer::leave_stalled_read;
 use super::other_logs::PeerLogs;
 use super::peers::{Dialer, Identity};
 use super::wire::LogFrame;
@@ -40,9 +40,9 @@ use super::{
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Delay before copying the leader's log again after a copy turned out to be corrupt.
-const DAMAGED_COPY_PAUSE: Duration = Duration::from_secs(10);
+const CORRUPT_COPY_PAUSE: Duration = Duration::from_secs(10);
 
-const COPY_DAMAGED: &str = "the message log copied from the leader is corrupt, so this node is copying it again. If this \
+const COPY_CORRUPT: &str = "the message log copied from the leader is corrupt, so this node is copying it again. If this \
     keeps happening, run `warren cluster hand-over`. If that helps, replace the previous leader's volume; otherwise, replace \
     this node's volume";
 
@@ -64,19 +64,19 @@ impl Cluster {
         let found = LogAtStart::find(
             &mut member.content,
             |membership| open_log(config, dialer.identity, membership, is_alone, Vec::new()),
-            |error| end_of_damaged_log(config, error),
+            |error| end_of_corrupt_log(config, error),
         )?;
         let terms = found
             .opened()
             .map(|opened| opened.log.terms().clone())
             .unwrap_or_default();
-        let node = LocalNode::start(config, dialer, &ports, member, terms, found.damage())?;
+        let node = LocalNode::start(config, dialer, &ports, member, terms, found.corruption())?;
         let log_dir = config.data_dir.join("log");
         tokio::spawn(problems::report_set_aside(ports.problems.clone(), log_dir));
         let restored = async {
             match found {
                 LogAtStart::Opened(opened) => Ok(opened),
-                LogAtStart::Damaged(last) => node.restore_log(config, Some(last)).await,
+                LogAtStart::Corrupt(last) => node.restore_log(config, Some(last)).await,
                 LogAtStart::Unreadable | LogAtStart::Replaced => {
                     node.restore_log(config, None).await
                 }
@@ -93,7 +93,7 @@ impl Cluster {
 }
 
 impl LocalNode {
-    /// Starts consensus and connects to the other nodes. `log` holds the local log's terms, and `damage` is set if the log failed
+    /// Starts consensus and connects to the other nodes. `log` holds the local log's terms, and `corruption` is set if the log failed
     /// to open.
     fn start(
         config: &Config,
@@ -101,14 +101,14 @@ impl LocalNode {
         ports: &ClusterPorts,
         member: StoredMember,
         log: LogTerms,
-        damage: Option<Damage>,
+        corruption: Option<Corruption>,
     ) -> anyhow::Result<Arc<Self>> {
         let settings = dialer.settings.borrow().clone();
         let identity = dialer.identity;
         let listener = ports
             .listen()
             .map_err(|error| cannot_listen(settings.listen, error))?;
-        let consensus = Consensus::new(member.content, log, Some(&settings), damage);
+        let consensus = Consensus::new(member.content, log, Some(&settings), corruption);
         proof::offer(&consensus);
         let backup_destination = config
             .backup
@@ -138,14 +138,14 @@ impl LocalNode {
         Ok(node)
     }
 
-    /// Repairs and opens the local log, falling back to a copy of the leader's. `damaged_end` is the last readable record of the
+    /// Repairs and opens the local log, falling back to a copy of the leader's. `corrupt_end` is the last readable record of the
     /// corrupt log, or `None` to skip the repair.
     async fn restore_log(
         self: &Arc<Self>,
         config: &Config,
-        damaged_end: Option<RecordId>,
+        corrupt_end: Option<RecordId>,
     ) -> anyhow::Result<OpenedLog> {
-        if let Some(last) = damaged_end
+        if let Some(last) = corrupt_end
             && let Some(lost_parts) = self.repair_log(config, last).await?
         {
             let mut membership = self.consensus.membership();
@@ -157,7 +157,7 @@ impl LocalNode {
                 lost_parts,
             ) {
                 // Some corruption, such as a missing segment, can't be repaired record by record.
-                Err(error) if is_damage(&error) => {}
+                Err(error) if is_corruption(&error) => {}
                 opened => return Ok(self.follow_with(opened?, membership)),
             }
         }
@@ -177,8 +177,8 @@ impl LocalNode {
             }
             self.dialer
                 .problems
-                .set(ProblemKind::CopyFailed, COPY_DAMAGED);
-            sleep(DAMAGED_COPY_PAUSE).await;
+                .set(ProblemKind::CopyFailed, COPY_CORRUPT);
+            sleep(CORRUPT_COPY_PAUSE).await;
         }
     }
 
@@ -198,14 +198,14 @@ impl LocalNode {
             false,
             Vec::new(),
         ) {
-            Err(error) if is_damage(&error) => return Ok(None),
+            Err(error) if is_corruption(&error) => return Ok(None),
             opened => opened?,
         };
         let reader = opened.log.reader();
         let others = PeerLogs(Arc::clone(self));
         for segment in opened.log.retention().segments() {
             let repaired = block_in_place(|| repair_segment(&reader, segment, &others))?;
-            if repaired != Repaired::Completely && !frame.damaged_segments.contains(&segment) {
+            if repaired != Repaired::Completely && !frame.corrupt_segments.contains(&segment) {
                 return Ok(None);
             }
         }
@@ -268,7 +268,7 @@ impl LocalNode {
         }
         self.dialer.problems.clear_of_follower();
         // If the checkpoint is still corrupt, replay fails and the node restarts.
-        self.dialer.problems.clear(ProblemKind::CheckpointDamaged);
+        self.dialer.problems.clear(ProblemKind::CheckpointCorrupt);
         Ok(opened)
     }
 }
@@ -301,7 +301,7 @@ fn check_synced_end(config: &Config, member: &mut StoredMember) -> anyhow::Resul
     Ok(())
 }
 
-fn is_damage(error: &anyhow::Error) -> bool {
+fn is_corruption(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(OpenError::Corrupt { .. }))
 }
 
@@ -309,8 +309,8 @@ fn is_damage(error: &anyhow::Error) -> bool {
 ///
 /// # Errors
 /// Returns `error` if it isn't caused by corruption. Also fails on a disk error.
-fn end_of_damaged_log(config: &Config, error: anyhow::Error) -> anyhow::Result<Option<RecordId>> {
-    if !is_damage(&error) {
+fn end_of_corrupt_log(config: &Config, error: anyhow::Error) -> anyhow::Result<Option<RecordId>> {
+    if !is_corruption(&error) {
         return Err(error);
     }
     warn!(
@@ -328,7 +328,7 @@ fn open_log(
     own: Identity,
     membership: &mut Membership,
     accepts_loss: bool,
-    lost_parts: Vec<DamagedPart>,
+    lost_parts: Vec<CorruptPart>,
 ) -> anyhow::Result<OpenedLog> {
     let mut found = LastMembers::default();
     let opened =

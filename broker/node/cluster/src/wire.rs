@@ -24,7 +24,7 @@ use warren_replication::{
 };
 use warren_resources::clock::ClockReading;
 use warren_storage::segment::SEGMENT_HEADER_LEN;
-use warren_storage::{DamagedPart, LogPoint, MAX_PAYLOAD_LEN, Piece, Position};
+use warren_storage::{CorruptPart, LogPoint, MAX_PAYLOAD_LEN, Piece, Position};
 use warren_telemetry::problems::Problem;
 
 /// Protocol version. Each node also understands the previous version. Bump it for any change that older nodes can't safely
@@ -71,7 +71,7 @@ pub(super) enum Purpose {
     CompressedRecords(LogTerms),
     /// Requests records that are corrupt on the sender's disk. The response is a frame that says why they are missing, or `None`
     /// followed by the records. A joining node also responds, after [`Answer::Empty`].
-    IntactRecords(DamagedPart),
+    IntactRecords(CorruptPart),
     /// Requests a message that the sender cannot read. The response is as for [`Self::IntactRecords`], and the sender verifies
     /// it.
     StoredMessage(Position),
@@ -115,7 +115,7 @@ pub(super) struct LogFrame {
     pub(super) membership: Membership,
     /// Segments with corrupt records that no node can repair. All other segments must arrive intact.
     #[serde(default)]
-    pub(super) damaged_segments: Vec<u32>,
+    pub(super) corrupt_segments: Vec<u32>,
 }
 
 /// Describes a file of the log.

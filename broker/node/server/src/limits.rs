@@ -27,13 +27,13 @@ pub(crate) const PARTIAL_FRAME_PAUSE: Duration = Duration::from_millis(100);
 
 /// Messages that a publisher may send to queues with lagging consumers before backpressure pauses
 /// it. Low-volume publishers are therefore rarely paused.
-pub(crate) const OUTRUN_MESSAGES: u32 = 100;
+pub(crate) const LAGGING_MESSAGES: u32 = 100;
 
 /// How often a publisher under backpressure checks whether the queue's consumers have caught up.
-pub(crate) const OUTRUN_PAUSE: Duration = Duration::from_millis(1);
+pub(crate) const LAGGING_PAUSE: Duration = Duration::from_millis(1);
 
 /// Longest single pause of a publisher that is waiting for a queue's consumers to catch up.
-pub(crate) const OUTRUN_TIME: Duration = Duration::from_millis(50);
+pub(crate) const LAGGING_TIME: Duration = Duration::from_millis(50);
 
 /// How long a consumer may go without reading once its output has been paged to disk. Matches the
 /// default consumer timeout. Other clients that stop reading get

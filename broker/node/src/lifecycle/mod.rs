@@ -89,16 +89,16 @@ impl Node {
     /// [`stop_to_restart`](Self::stop_to_restart).
     pub async fn restart_requested(&self) {
         tokio::select! {
-            () = self.hand_over_requested() => {}
+            () = self.leadership_transfer_requested() => {}
             () = self.cluster_section_changed() => {
                 info!("the [cluster] section was added to or removed from the configuration file; restarting this node");
             }
         }
     }
 
-    async fn hand_over_requested(&self) {
+    async fn leadership_transfer_requested(&self) {
         match &self.cluster {
-            Some(cluster) => cluster.node.hand_over_request.notified().await,
+            Some(cluster) => cluster.node.leadership_transfer_request.notified().await,
             None => pending().await,
         }
     }

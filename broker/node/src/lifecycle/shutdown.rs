@@ -141,7 +141,7 @@ impl Node {
         self.writer.close();
         // The message log is now final, so the next leader can get every record.
         if let Some(cluster) = &self.cluster {
-            cluster.hand_over().await;
+            cluster.transfer_leadership().await;
         }
         // Upload after the leadership transfer, so that clients don't wait for the object store. It
         // can't be left to the other nodes, which may be stopping too.

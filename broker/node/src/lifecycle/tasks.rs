@@ -26,7 +26,7 @@ use warren_engine::node_log::backup_needs::BackupNeeds;
 use warren_engine::node_log::checkpointer::Checkpointer;
 use warren_engine::node_log::compaction_schedule::CompactionSchedule;
 use warren_engine::node_log::compactor::Compactor;
-use warren_engine::node_log::damage_report::DamageReport;
+use warren_engine::node_log::corruption_report::CorruptionReport;
 use warren_engine::node_log::log::{CheckpointTrigger, NodeLog, OpenedLog};
 use warren_engine::node_log::log_check::{LogCheck, report_missing_files};
 use warren_engine::node_log::recovery::RecoveredState;
@@ -103,7 +103,7 @@ pub(super) fn start_tasks(
         resources.alarms.clone(),
         metrics.clone(),
     )?;
-    if state.damaged_parts > 0 {
+    if state.corrupt_parts > 0 {
         // Checkpoint now, so that the next start doesn't need the corrupt part.
         log.checkpoint.now();
     }
@@ -127,7 +127,7 @@ pub(super) fn start_tasks(
     )?);
     let handles = create_handles(config, topology, senders, &log, &paging, resources);
     let shard_handles = shard_handles(&handles, config);
-    shard_handles.damage.add_parts(state.damaged_parts);
+    shard_handles.corruption.add_parts(state.corrupt_parts);
     spawn_vital("statistics", statistics::sample(handles.statistics.clone()));
     start_memory_monitor(memory, Arc::clone(&paging), &log, &handles);
     spawn_vital("clock", handles.clock.clone().follow_wall_clock());
@@ -318,7 +318,7 @@ fn shard_handles(node: &Handles, config: &Config) -> ShardHandles {
         downtime: node.downtime.clone(),
         statistics: Arc::clone(&node.statistics),
         metrics: node.metrics.clone(),
-        damage: DamageReport::new(Arc::clone(&node.topology), node.metrics.clone()),
+        corruption: CorruptionReport::new(Arc::clone(&node.topology), node.metrics.clone()),
         quotas: Arc::clone(&node.quotas),
         claim_timeout_ms: config.claim_timeout_ms,
     }
@@ -360,11 +360,11 @@ fn start_log_maintenance(log: NodeLog, checked_bytes: u64, handles: &Handles) ->
     let due = checkpoint.clone();
     spawn_vital(
         "log check",
-        check.run(move |damaged_segment| {
-            if let Some(segment) = damaged_segment {
+        check.run(move |corrupt_segment| {
+            if let Some(segment) = corrupt_segment {
                 for shard in &shards {
                     // Shards stop only when the node stops.
-                    let _ = shard.send(ShardSignal::RemoveDamaged(segment));
+                    let _ = shard.send(ShardSignal::RemoveCorrupt(segment));
                 }
             }
             // Checkpoint now, so that restarts and new nodes don't need the corrupt part.

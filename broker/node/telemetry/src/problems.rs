@@ -48,13 +48,13 @@ pub enum ProblemKind {
     /// The leader can't replicate its records to a majority.
     CommitsStalled,
     /// Messages are corrupt on disk, and no node has an intact copy.
-    MessagesDamaged,
+    MessagesCorrupt,
     /// A message is corrupt on the leader, and a node that may have a copy is unresponsive.
     MessageUnavailable,
     /// A node cannot read messages that another one has, even after a repair.
     RepairFailed,
     /// A follower's checkpoint is corrupt.
-    CheckpointDamaged,
+    CheckpointCorrupt,
     /// The backup lacks old records, or its destination belongs to another log.
     BackupFailed,
     /// The last scheduled verification of the backup has failed.
@@ -98,9 +98,9 @@ impl ProblemKind {
         Self::VolumeFull,
         Self::DiskStalled,
         Self::FollowerLags,
-        Self::MessagesDamaged,
+        Self::MessagesCorrupt,
         Self::MessageUnavailable,
-        Self::CheckpointDamaged,
+        Self::CheckpointCorrupt,
         Self::BackupFailed,
         Self::BackupUnverified,
         Self::BackupWindowBroken,
@@ -147,10 +147,10 @@ impl ProblemKind {
             Self::NodeStopped => "node_stopped",
             Self::RecordsSetAside => "records_set_aside",
             Self::CommitsStalled => "commits_stalled",
-            Self::MessagesDamaged => "messages_damaged",
+            Self::MessagesCorrupt => "messages_damaged",
             Self::MessageUnavailable => "message_unavailable",
             Self::RepairFailed => "repair_failed",
-            Self::CheckpointDamaged => "checkpoint_damaged",
+            Self::CheckpointCorrupt => "checkpoint_damaged",
             Self::BackupFailed => "backup_failed",
             Self::BackupUnverified => "backup_unverified",
             Self::BackupWindowBroken => "backup_window_broken",

@@ -496,16 +496,16 @@ impl Member {
 
     /// Starts a leadership transfer to the most up-to-date proven voter, and returns that voter. It takes over once it has caught
     /// up. Returns `None` if this node is not the leader, or no other voter is proven.
-    pub fn hand_over(&mut self) -> Option<NodeId> {
-        self.hand_over_preferring(&[])
+    pub fn transfer_leadership(&mut self) -> Option<NodeId> {
+        self.leadership_transfer_preferring(&[])
     }
 
-    /// Like [`Self::hand_over`], but picks one of the `preferred` voters if any of them is eligible.
-    pub fn hand_over_preferring(&mut self, preferred: &[NodeId]) -> Option<NodeId> {
+    /// Like [`Self::transfer_leadership`], but picks one of the `preferred` voters if any of them is eligible.
+    pub fn leadership_transfer_preferring(&mut self, preferred: &[NodeId]) -> Option<NodeId> {
         let successor = self
             .successor(|replica, _| preferred.contains(&replica.node))
             .or_else(|| self.successor(|_, _| true))?;
-        if !self.node.hand_over(successor) {
+        if !self.node.transfer_leadership(successor) {
             return None;
         }
         Some(successor)
@@ -636,7 +636,7 @@ pub(crate) mod tests {
             location: None,
             time_of_day: Duration::ZERO,
             random: 0,
-            damage: None,
+            corruption: None,
             proof: Some(Proof {
                 node: NodeId(1),
                 synced: RecordId::default(),
@@ -668,7 +668,7 @@ pub(crate) mod tests {
             may_omit_others: true,
             has_compared: true,
         };
-        let ballot = Ballot::HandOver;
+        let ballot = Ballot::LeadershipTransfer;
         receive(&mut member, 2, Body::Vote { ballot, support });
         for node in [2, 3] {
             let connected = member.connect(NodeId(node), ProcessId(node), &LogTerms::default());

@@ -65,7 +65,7 @@ impl Member {
             return None;
         }
         let successor = faster?;
-        if !self.node.hand_over(successor) {
+        if !self.node.transfer_leadership(successor) {
             return None;
         }
         Some(successor)
@@ -103,7 +103,7 @@ mod tests {
 
     /// Runs a busy leader for a minute, and returns when it transferred leadership, in milliseconds. `own` and `follower` give
     /// the duration of the nth sync on the leader and on a follower.
-    fn hand_over_at(
+    fn leadership_transfer_at(
         publishers: Publishers,
         own: impl Fn(u64) -> u64,
         follower: impl Fn(u64) -> u64,
@@ -150,7 +150,7 @@ mod tests {
     fn leader_stays_after_single_slow_syncs() {
         let own = |number| if number % 2_000 == 0 { 3_000 } else { 2 };
         for publishers in [Publishers::One, Publishers::Many] {
-            assert_eq!(hand_over_at(publishers, own, |_| 2), None);
+            assert_eq!(leadership_transfer_at(publishers, own, |_| 2), None);
         }
     }
 
@@ -158,7 +158,7 @@ mod tests {
     fn leader_with_a_slow_or_stalled_disk_hands_over() {
         for millis in [250, 400, 2_000, 1_000_000] {
             for publishers in [Publishers::One, Publishers::Many] {
-                let at = hand_over_at(publishers, |_| millis, |_| 2);
+                let at = leadership_transfer_at(publishers, |_| millis, |_| 2);
                 let is_in_time = at.is_some_and(|at| (5_000..10_000).contains(&at));
                 assert!(is_in_time, "{millis} ms, {publishers:?}: after {at:?} ms");
             }
@@ -168,7 +168,10 @@ mod tests {
     #[test]
     fn leader_stays_if_all_disks_are_slow() {
         for publishers in [Publishers::One, Publishers::Many] {
-            assert_eq!(hand_over_at(publishers, |_| 2_000, |_| 1_800), None);
+            assert_eq!(
+                leadership_transfer_at(publishers, |_| 2_000, |_| 1_800),
+                None
+            );
         }
     }
 

@@ -18,7 +18,7 @@ pub struct Rank {
     has_given_up: Reverse<bool>,
     /// A corrupt node needs every voter's vote, which it can't get if the clone has replaced one of their volumes.
     #[serde(default)]
-    is_damaged: Reverse<bool>,
+    is_corrupt: Reverse<bool>,
     /// The last record that the node holds, or held before its log was corrupted.
     last: RecordId,
     is_proven: bool,
@@ -31,11 +31,18 @@ pub struct Rank {
 impl Member {
     /// Returns this process's rank, for comparison with a twin's.
     pub fn rank(&self) -> Rank {
-        let before_damage = self.node.damage().and_then(|damage| damage.last);
+        let before_corruption = self
+            .node
+            .corruption()
+            .and_then(|corruption| corruption.last);
         Rank {
             has_given_up: Reverse(self.node.stopped() == Some(Stop::Twin)),
-            is_damaged: Reverse(self.node.damage().is_some()),
-            last: self.node.log().end().max(before_damage.unwrap_or_default()),
+            is_corrupt: Reverse(self.node.corruption().is_some()),
+            last: self
+                .node
+                .log()
+                .end()
+                .max(before_corruption.unwrap_or_default()),
             is_proven: self.node.is_proven(),
             has_moved: Reverse(self.node.has_moved()),
             process: self.node.process(),
@@ -88,14 +95,14 @@ mod tests {
         };
         assert!(!member.found_twin(copy));
         let last = RecordId { term: 1, index: 1 };
-        let damaged = Rank {
-            is_damaged: Reverse(true),
+        let corrupt = Rank {
+            is_corrupt: Reverse(true),
             last,
             ..copy
         };
-        assert!(!member.found_twin(damaged));
+        assert!(!member.found_twin(corrupt));
         assert!(member.found_twin(Rank { last, ..copy }));
-        assert!(member.rank() < damaged, "no twin gives up against this one");
+        assert!(member.rank() < corrupt, "no twin gives up against this one");
         assert!(!member.view().must_restart, "the decision is not saved");
         save(&mut member);
         assert!(member.view().must_restart);
@@ -122,7 +129,7 @@ mod tests {
             let mut member = member(&[2, 3], &[]);
             assert!(member.found_twin(Rank {
                 has_given_up: Reverse(false),
-                is_damaged: Reverse(false),
+                is_corrupt: Reverse(false),
                 last: RecordId { term, index: 1 },
                 is_proven,
                 has_moved: Reverse(!is_proven),

@@ -35,11 +35,11 @@ pub(crate) fn read<D: Disk>(disk: &D) -> Result<RestoredCheckpoint, OpenError> {
             }
             Ok(restored)
         }
-        Err(error) if is_damage(&error) && copy.is_ok() => {
+        Err(error) if is_corruption(&error) && copy.is_ok() => {
             replace(disk, COPY_NAME, FILE_NAME)?;
             checkpoint::read(disk)
         }
-        Err(error) if is_damage(&error) => {
+        Err(error) if is_corruption(&error) => {
             let Some(bytes) = combined(disk) else {
                 return Err(error);
             };
@@ -61,14 +61,14 @@ pub(crate) fn read<D: Disk>(disk: &D) -> Result<RestoredCheckpoint, OpenError> {
 fn combined<D: Disk>(disk: &D) -> Option<Vec<u8>> {
     let contents: Vec<Vec<u8>> = [FILE_NAME, COPY_NAME]
         .into_iter()
-        .filter_map(|name| read_damaged(disk, name))
+        .filter_map(|name| read_corrupt(disk, name))
         .collect();
     combine(&contents)
 }
 
 /// Reads a whole file, substituting zeros for bad sectors. Returns `None` if the file is missing or
 /// unreadable.
-fn read_damaged<D: Disk>(disk: &D, name: &str) -> Option<Vec<u8>> {
+fn read_corrupt<D: Disk>(disk: &D, name: &str) -> Option<Vec<u8>> {
     let file = disk.open(name).ok()?;
     let len = disk.len(&file).ok()?;
     let mut bytes = vec![0; usize::try_from(len).ok()?];
@@ -81,7 +81,7 @@ fn write_new<D: Disk>(disk: &D, bytes: &[u8]) -> io::Result<()> {
     write_synced(disk, &file, bytes, 0)
 }
 
-fn is_damage(error: &OpenError) -> bool {
+fn is_corruption(error: &OpenError) -> bool {
     match error {
         OpenError::Corrupt { .. } => true,
         OpenError::Disk(LogError::Io { source, .. }) => source.kind() == ErrorKind::NotFound,

@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_copies_are_combined() {
+    fn corrupt_copies_are_combined() {
         let snapshots: Vec<_> = (0..5)
             .map(|shard| Snapshot {
                 shard,
@@ -467,8 +467,8 @@ mod tests {
                 assert!(combine(&copies).as_ref() == expected, "{one:?} {other:?}");
             }
         }
-        let damaged = vec![0; intact.len()];
-        assert_eq!(combine(&[damaged.clone(), damaged]), None);
+        let corrupt = vec![0; intact.len()];
+        assert_eq!(combine(&[corrupt.clone(), corrupt]), None);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use warren_consensus::RecordId;
 
 use crate::checkpoint::Checkpoint;
-use crate::damaged_part::DamagedPart;
+use crate::corrupt_part::CorruptPart;
 use crate::disk::{Disk, is_no_space};
 use crate::error::LogError;
 use crate::options::Options;
@@ -29,7 +29,7 @@ use spares::Spares;
 pub(crate) struct Directory<D: Disk> {
     pub(crate) disk: D,
     /// See [`Options::lost_parts`].
-    pub(crate) lost_parts: Vec<DamagedPart>,
+    pub(crate) lost_parts: Vec<CorruptPart>,
     /// Whether to write a [redundant copy](crate::checkpoint::copy) of each checkpoint.
     pub(crate) has_checkpoint_copy: bool,
     /// Open segments by sequence number. The log writes to the last one.

@@ -80,7 +80,7 @@ pub enum Recovered {
     },
     /// Synced records that are corrupt or missing. See
     /// [`Options::accepts_loss`](crate::Options::accepts_loss).
-    Damaged {
+    Corrupt {
         /// Kind and shard of the record. `None` if the header is corrupt too, in which case several
         /// records may be lost.
         tag: Option<Tag>,
@@ -96,7 +96,7 @@ pub enum Recovered {
 impl Recovered {
     /// Describes a lost range of `len` bytes with no readable record header.
     pub(crate) fn lost(segment: u32, offset: u32, len: u32) -> Self {
-        Self::Damaged {
+        Self::Corrupt {
             tag: None,
             position: Position {
                 segment,

@@ -8,7 +8,7 @@ use warren_consensus::{LogTerms, RecordId};
 
 use super::{Recovered, corrupt};
 use crate::checkpoint;
-use crate::damaged_part::DamagedPart;
+use crate::corrupt_part::CorruptPart;
 use crate::directory::Directory;
 use crate::disk::{Disk, Files};
 use crate::error::{LogError, OpenError};
@@ -84,7 +84,7 @@ pub(crate) struct Replayed {
     /// See [`Options::accepts_loss`](crate::Options::accepts_loss).
     pub(super) accepts_loss: bool,
     /// See [`Options::lost_parts`](crate::Options::lost_parts).
-    pub(super) lost_parts: Vec<DamagedPart>,
+    pub(super) lost_parts: Vec<CorruptPart>,
     /// The log is known to have been synced at least this far.
     synced: SyncedEnd,
     /// Whether the log is already open, in which case `synced` is its exact end.
@@ -172,10 +172,10 @@ fn scan<D: Disk>(
             {
                 break;
             }
-            let damage = Damage::find(&mut segment_reader, end)?;
-            let has_header = damage.record.is_some();
+            let corruption = Corruption::find(&mut segment_reader, end)?;
+            let has_header = corruption.record.is_some();
             let term_before = replayed.records.last().term;
-            end = damage.skip(segment, replayed, visit)?;
+            end = corruption.skip(segment, replayed, visit)?;
             let mut term = replayed.records.last().term;
             if replayed.has_lost_seal {
                 let next = directory.segment(segment.seq.saturating_add(1));
@@ -242,7 +242,7 @@ fn was_synced<D: Disk>(
 }
 
 /// A run of synced but corrupt records that recovery is allowed to skip.
-struct Damage {
+struct Corruption {
     /// Offset of the first corrupt record.
     start: u32,
     /// The header and the corrupt payload, if the header is readable.
@@ -251,7 +251,7 @@ struct Damage {
     next: Option<(u32, RecordHeader)>,
 }
 
-impl Damage {
+impl Corruption {
     /// Determines the extent of the corruption at `start`.
     fn find<F: Files>(
         segment_reader: &mut SegmentReader<'_, F>,
@@ -286,7 +286,7 @@ impl Damage {
         if let Some((header, payload)) = self.record {
             replayed.add(point, &header)?;
             let position = payload_position(point, &header);
-            visit(Recovered::Damaged {
+            visit(Recovered::Corrupt {
                 tag: Some(header.tag),
                 position,
                 stamp: stamp(segment.epoch, header.id.term),

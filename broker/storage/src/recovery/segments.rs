@@ -140,15 +140,15 @@ fn last_of_segment<D: Disk>(
     let mut segment_reader = SegmentReader::new(disk, segment);
     let mut last = Some(segment.previous);
     let mut offset = SEGMENT_HEADER_LEN;
-    let mut is_damaged = false;
+    let mut is_corrupt = false;
     while let Some((at, header)) = segment_reader.next_header(offset)? {
-        if !is_damaged && (at > offset || segment_reader.record(at)?.is_none()) {
+        if !is_corrupt && (at > offset || segment_reader.record(at)?.is_none()) {
             let was_synced = segment.point(offset) < synced
                 || later_records(&mut segment_reader, offset)?.synced_upto > offset;
             if !was_synced {
                 break;
             }
-            is_damaged = true;
+            is_corrupt = true;
         }
         last = (header.tag.kind != Kind::Seal).then_some(header.id);
         offset = at + header.record_len() as u32;

@@ -30,7 +30,7 @@ impl<D: Disk> LogReader<D> {
         last: RecordId,
     ) -> Result<Option<Retention<D>>, LogError> {
         let directory = self.directory();
-        let is_damaged = match verify(&directory.disk, checkpoint::FILE_NAME) {
+        let is_corrupt = match verify(&directory.disk, checkpoint::FILE_NAME) {
             Err(OpenError::Corrupt { .. }) => true,
             Err(OpenError::Disk(LogError::Io { source, .. }))
                 if source.kind() == io::ErrorKind::NotFound =>
@@ -45,7 +45,7 @@ impl<D: Disk> LogReader<D> {
             Err(OpenError::Disk(error)) => return Err(error),
             Ok(_) | Err(_) => false,
         };
-        if !is_damaged {
+        if !is_corrupt {
             return Ok(None);
         }
         directory.ends().synced = last;
@@ -130,7 +130,7 @@ impl<D: Disk> Retention<D> {
             write_synced(disk, &file, step, offset)
                 .map_err(|error| self.write_error(name, error))?;
         }
-        verify(disk, name).map_err(refuse_damaged)
+        verify(disk, name).map_err(refuse_corrupt)
     }
 
     fn write_error(&self, name: &str, source: io::Error) -> LogError {
@@ -218,7 +218,7 @@ impl<D: Disk> Retention<D> {
     }
 }
 
-fn refuse_damaged(error: OpenError) -> CopyError {
+fn refuse_corrupt(error: OpenError) -> CopyError {
     match error {
         OpenError::Disk(error) => error.into(),
         OpenError::Corrupt { offset, reason, .. } => {

@@ -575,7 +575,7 @@ mod tests {
     }
 
     #[test]
-    fn newer_kinds_and_flags_are_distinguished_from_damage() {
+    fn newer_kinds_and_flags_are_distinguished_from_corruption() {
         for (at, value) in [(2, 11), (2, 0), (3, 1), (18, 1)] {
             let salt = Salt::new(7, EPOCH);
             let mut bytes = record_header().encode(salt, 4136);

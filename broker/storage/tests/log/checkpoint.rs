@@ -28,7 +28,7 @@ fn open_with(disk: &FaultyDisk, options: Options) -> Result<Opened, OpenError> {
     let log = Log::open(disk.clone(), options, |recovered| match recovered {
         Recovered::Snapshot(snapshot) => snapshots.push(snapshot),
         Recovered::Record { tag, payload, .. } => records.push((tag, payload)),
-        damaged @ Recovered::Damaged { .. } => panic!("{damaged:?}"),
+        corrupt @ Recovered::Corrupt { .. } => panic!("{corrupt:?}"),
     })?;
     Ok(Opened {
         disk: disk.clone(),
@@ -423,7 +423,7 @@ fn checkpoint_of_another_cluster_or_newer_version_is_rejected() {
 }
 
 #[test]
-fn damage_after_the_checkpoint_is_rejected() {
+fn corruption_after_the_checkpoint_is_rejected() {
     let (disk, mut log, _) = seven_segments();
     let end = log.end();
     for index in 20..25 {
@@ -432,15 +432,15 @@ fn damage_after_the_checkpoint_is_rejected() {
     }
     log.retention().checkpoint(plan(end, &[])).unwrap();
     let valid_log = disk.contents(&file_name(6)).unwrap();
-    let mut damaged = valid_log.clone();
-    damaged[end.point.offset as usize + 44..][..4].fill(0);
-    disk.set_contents(&file_name(6), &damaged);
+    let mut corrupt = valid_log.clone();
+    corrupt[end.point.offset as usize + 44..][..4].fill(0);
+    disk.set_contents(&file_name(6), &corrupt);
     assert!(corruption_error(&disk.restart()).contains("it had synced record"));
     disk.remove("synced-end").unwrap();
     assert!(corruption_error(&disk.restart()).contains("shows that it was synced"));
-    damaged = valid_log;
-    damaged[end.point.offset as usize - 4] ^= 1;
-    disk.set_contents(&file_name(6), &damaged);
+    corrupt = valid_log;
+    corrupt[end.point.offset as usize - 4] ^= 1;
+    disk.set_contents(&file_name(6), &corrupt);
     assert_eq!(reopen(&disk).records.len(), 5);
 }
 

@@ -51,9 +51,9 @@ fn installed_checkpoint_deletes_the_same_segments() {
     assert!(matches!(early, Err(CopyError::Refused { reason }) if reason.contains("is synced")));
     copy_all(&mut pieces, &mut follower, 1 << 20);
     for at in 0..bytes.len() {
-        let damaged = changed(&bytes.clone().into(), at);
+        let corrupt = changed(&bytes.clone().into(), at);
         assert!(
-            matches!(install(&damaged, last), Err(CopyError::Refused { .. })),
+            matches!(install(&corrupt, last), Err(CopyError::Refused { .. })),
             "byte {at}"
         );
     }

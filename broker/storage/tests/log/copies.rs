@@ -65,7 +65,7 @@ fn long_record_stays_in_its_file_until_it_is_sent() {
 }
 
 #[test]
-fn damaged_long_record_is_not_sent() {
+fn corrupt_long_record_is_not_sent() {
     let (disk, leader) = leader_with_long_record();
     let mut pieces = pieces_after(&leader, id(0, 0));
     let mut bytes = disk.contents(&file_name(1)).unwrap();

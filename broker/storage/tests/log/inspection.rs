@@ -52,7 +52,7 @@ fn checkpoint(log: &Log<FaultyDisk>, live: &[u32]) {
     log.retention().checkpoint(plan).unwrap();
 }
 
-fn damaged(disk: &FaultyDisk, file: &str, change: impl FnOnce(&mut Vec<u8>)) -> FaultyDisk {
+fn corrupt(disk: &FaultyDisk, file: &str, change: impl FnOnce(&mut Vec<u8>)) -> FaultyDisk {
     let disk = disk.restart();
     let mut bytes = disk.contents(file).unwrap();
     change(&mut bytes);
@@ -88,13 +88,13 @@ fn empty_directory_is_valid() {
 }
 
 #[test]
-fn damage_before_the_checkpoint_is_reported() {
+fn corruption_before_the_checkpoint_is_reported() {
     let (disk, mut log, positions) = filled(20);
     checkpoint(&log, &[1, 4]);
     append(&mut log, 20..21);
     assert_eq!(inspected(&disk).faults, []);
     let at = positions[4];
-    let disk = damaged(&disk, &file_name(1), |bytes| {
+    let disk = corrupt(&disk, &file_name(1), |bytes| {
         bytes[at.offset as usize + 500] ^= 1
     });
     assert_eq!(
@@ -106,7 +106,7 @@ fn damage_before_the_checkpoint_is_reported() {
 }
 
 #[test]
-fn inspection_reports_the_offset_of_damage_and_continues() {
+fn inspection_reports_the_offset_of_corruption_and_continues() {
     let (disk, mut log, positions) = filled(8);
     log.mark().unwrap();
     let end = inspected(&disk).tail;
@@ -118,7 +118,7 @@ fn inspection_reports_the_offset_of_damage_and_continues() {
             position.offset + 999,
         ] {
             let file = file_name(position.segment);
-            let found = inspected(&damaged(&disk, &file, |bytes| bytes[offset as usize] ^= 4));
+            let found = inspected(&corrupt(&disk, &file, |bytes| bytes[offset as usize] ^= 4));
             assert_eq!(
                 locations(&found.faults),
                 [(file.as_str(), u64::from(position.offset) - 40)],
@@ -130,23 +130,23 @@ fn inspection_reports_the_offset_of_damage_and_continues() {
 }
 
 #[test]
-fn damaged_or_missing_files_are_reported() {
+fn corrupt_or_missing_files_are_reported() {
     let (disk, log, _) = filled(20);
     checkpoint(&log, &[1, 4]);
-    let header = inspected(&damaged(&disk, &file_name(4), |bytes| bytes[17] ^= 1));
+    let header = inspected(&corrupt(&disk, &file_name(4), |bytes| bytes[17] ^= 1));
     assert_eq!(locations(&header.faults), [("wal-00000004", 0)]);
-    let head = inspected(&damaged(&disk, "checkpoint", |bytes| bytes[30] ^= 1));
+    let head = inspected(&corrupt(&disk, "checkpoint", |bytes| bytes[30] ^= 1));
     assert_eq!(locations(&head.faults), [("checkpoint", 0)]);
     assert!(
         head.tail.is_some(),
         "the segments are inspected nevertheless"
     );
-    let snapshot = inspected(&damaged(&disk, "checkpoint", |bytes| bytes[248] ^= 1));
+    let snapshot = inspected(&corrupt(&disk, "checkpoint", |bytes| bytes[248] ^= 1));
     assert_eq!(
         locations(&snapshot.faults),
         [("checkpoint", 96 + 2 * 12 + 3 * 16)]
     );
-    let end = inspected(&damaged(&disk, "checkpoint", |bytes| {
+    let end = inspected(&corrupt(&disk, "checkpoint", |bytes| {
         *bytes.last_mut().unwrap() ^= 1
     }));
     assert_eq!(end.fault_count, 1);
@@ -164,14 +164,14 @@ fn damaged_or_missing_files_are_reported() {
 }
 
 #[test]
-fn torn_tail_is_not_damage() {
+fn torn_tail_is_not_corruption() {
     let (disk, mut log, positions) = filled(1);
     for index in 1..3 {
         log.append(&record(&item(index, 1000))).unwrap();
     }
     log.write().unwrap();
     let end = positions[0].offset as usize + 1000;
-    let torn = damaged(&disk, &file_name(0), |bytes| bytes[end + 40 + 700] ^= 1);
+    let torn = corrupt(&disk, &file_name(0), |bytes| bytes[end + 40 + 700] ^= 1);
     let found = inspected(&torn);
     assert_eq!(found.faults, []);
     let tail = found.tail.unwrap();
@@ -198,7 +198,7 @@ fn inspection_agrees_with_opening() {
         // Leave the segment header alone: recovery would repair it, whereas inspection reports it.
         let start = 8192 + random.below(SEGMENT_LEN as usize - 8192);
         let len = 2 + random.below(4096);
-        let disk = damaged(&disk, name, |bytes| {
+        let disk = corrupt(&disk, name, |bytes| {
             let end = bytes.len().min(start + len);
             bytes[start..end].fill(0xa5);
         });
@@ -214,10 +214,10 @@ fn inspection_agrees_with_opening() {
 }
 
 #[test]
-fn last_segment_without_its_end_is_damage() {
+fn last_segment_without_its_end_is_corruption() {
     let (disk, _, positions) = filled(5);
     let end = positions[4].offset as usize;
-    let disk = damaged(&disk, &file_name(1), |bytes| bytes.truncate(end));
+    let disk = corrupt(&disk, &file_name(1), |bytes| bytes.truncate(end));
     let found = inspected(&disk);
     let Err(OpenError::Corrupt { reason, .. }) = open(disk, small(SEGMENT_LEN, 9)) else {
         panic!("the log was opened")
@@ -282,7 +282,7 @@ fn log_in_use_is_valid() {
 
 /// The inspection reads 1 MiB at a time, so these segments need several reads.
 #[test]
-fn concurrent_writes_are_not_damage() {
+fn concurrent_writes_are_not_corruption() {
     const LEN: u32 = 2 << 20;
     let large = |index| record(&item(index, 300_000));
     for deleted in [false, true] {
@@ -364,7 +364,7 @@ fn foreign_segment_is_a_fault_and_newer_format_an_error() {
             .contains("cluster 00000000000000000000000000000005")
     );
 
-    let newer = damaged(&disk, &file_name(0), |bytes| {
+    let newer = corrupt(&disk, &file_name(0), |bytes| {
         bytes[8] = 4;
         let crc = crc32c::crc32c(&bytes[..80]);
         bytes[80..84].copy_from_slice(&crc.to_le_bytes());
@@ -385,7 +385,7 @@ fn first_thousand_faults_are_listed() {
     log.mark().unwrap();
     for count in [FAULTS_MAX, FAULTS_MAX + 1] {
         let every_other = positions.iter().step_by(2).take(count);
-        let disk = damaged(&disk, &file_name(0), |bytes| {
+        let disk = corrupt(&disk, &file_name(0), |bytes| {
             every_other.for_each(|position| bytes[position.offset as usize] ^= 1);
         });
         let found = inspected(&disk);

@@ -18,7 +18,7 @@ struct Found {
     snapshots: usize,
     /// Numbers of the records.
     records: BTreeSet<u16>,
-    damaged: Vec<Position>,
+    corrupt: Vec<Position>,
 }
 
 impl Found {
@@ -42,7 +42,7 @@ fn open(disk: &FaultyDisk, seed: u64) -> (Log<FaultyDisk>, Found) {
             assert_eq!(payload, item(tag.shard.into(), payload.len()).1);
             found.records.insert(tag.shard);
         }
-        Recovered::Damaged { position, .. } => found.damaged.push(position),
+        Recovered::Corrupt { position, .. } => found.corrupt.push(position),
     });
     (log.expect("it opens with any damage"), found)
 }
@@ -57,7 +57,7 @@ fn fill(log: &mut Log<FaultyDisk>, first: u16, count: u16) -> BTreeMap<u16, Posi
     places.collect()
 }
 
-fn damage(disk: &FaultyDisk, file: &str, offset: usize, len: usize) {
+fn corrupt(disk: &FaultyDisk, file: &str, offset: usize, len: usize) {
     let mut bytes = disk.contents(file).unwrap();
     let end = bytes.len().min(offset + len);
     bytes[offset..end].fill(0xa5);
@@ -79,7 +79,7 @@ fn checkpoint(log: &Log<FaultyDisk>) {
 }
 
 #[test]
-fn only_the_damaged_records_are_lost() {
+fn only_the_corrupt_records_are_lost() {
     let disk = FaultyDisk::new(512);
     let (mut log, _) = open(&disk, 1);
     let places = fill(&mut log, 0, 50);
@@ -88,11 +88,11 @@ fn only_the_damaged_records_are_lost() {
     for (number, start, len) in [(5, 100, 8), (20, -40, 40), (30, 890, 60)] {
         let place = places[&number];
         let offset = (i64::from(place.offset) + start) as usize;
-        damage(&disk, &file_name(place.segment), offset, len);
+        corrupt(&disk, &file_name(place.segment), offset, len);
     }
     let (mut log, found) = open(&disk, 2);
     assert_eq!(found.lost(50), [5, 20, 30, 31]);
-    assert!(found.damaged.len() >= 3, "{found:?}");
+    assert!(found.corrupt.len() >= 3, "{found:?}");
 
     fill(&mut log, 100, 50);
     drop(log);
@@ -115,7 +115,7 @@ fn bad_sectors_cost_their_own_records() {
     disk.fail_reads(&file_name(place.segment), start..start + 1);
     let (log, found) = open(&disk, 2);
     assert_eq!(found.lost(30), [7]);
-    let parts = log.reader().damaged_parts(place.segment).unwrap();
+    let parts = log.reader().corrupt_parts(place.segment).unwrap();
     assert_eq!(parts.len(), 1, "{parts:?}");
 }
 
@@ -127,9 +127,9 @@ fn bad_sectors_of_headers_and_checkpoints_do_not_prevent_a_start() {
     checkpoint(&log);
     let places = fill(&mut log, 50, 50);
     drop(log);
-    let damaged = log_segment_between(&places);
+    let corrupt = log_segment_between(&places);
     disk.fail_reads("checkpoint", 100..101);
-    disk.fail_reads(&file_name(damaged), 0..1);
+    disk.fail_reads(&file_name(corrupt), 0..1);
     let (_, found) = open(&disk, 2);
     assert_eq!(found.snapshots, 1);
     assert_eq!(found.records.len(), places.len());
@@ -152,7 +152,7 @@ fn missing_and_unreadable_segments_cost_their_own_records() {
         if remove {
             disk.remove(&name).unwrap();
         } else {
-            damage(&disk, &name, 0, 8_192);
+            corrupt(&disk, &name, 0, 8_192);
         }
         let (_, found) = open(&disk, 2);
         for (number, place) in places {
@@ -162,7 +162,7 @@ fn missing_and_unreadable_segments_cost_their_own_records() {
                 "{number}"
             );
         }
-        assert_eq!(found.damaged[0].segment, 2);
+        assert_eq!(found.corrupt[0].segment, 2);
     }
 }
 
@@ -183,7 +183,7 @@ fn lost_segment_with_live_records_does_not_prevent_checkpoints() {
     let retained: Vec<u32> = reclaimed.retained.iter().map(|it| it.segment).collect();
     assert_eq!(retained, [1]);
     drop(log);
-    assert_eq!(open(&disk, 3).1.damaged, []);
+    assert_eq!(open(&disk, 3).1.corrupt, []);
 
     // The node now has peers, and a stream still has messages in the lost segment.
     let log = Log::open(disk, small(SEGMENT_LEN, 4), |_| {}).unwrap();
@@ -214,7 +214,7 @@ fn log_without_a_segment_of_its_checkpoint_is_not_intact() {
 }
 
 #[test]
-fn earlier_checkpoint_in_place_of_the_last_one_is_damage() {
+fn earlier_checkpoint_in_place_of_the_last_one_is_corruption() {
     let disk = FaultyDisk::new(512);
     let (mut log, _) = open(&disk, 1);
     fill(&mut log, 0, 5);
@@ -242,7 +242,7 @@ fn either_copy_of_the_checkpoint_is_sufficient() {
         .take(6)
         .enumerate()
     {
-        damage(&disk, file, 1_000 * start, 600);
+        corrupt(&disk, file, 1_000 * start, 600);
         let (_, found) = open(&disk, 2 + start as u64);
         assert_eq!((found.snapshots, found.records.len()), (1, 5), "{file}");
         assert_eq!(
@@ -255,21 +255,21 @@ fn either_copy_of_the_checkpoint_is_sufficient() {
 }
 
 #[test]
-fn copies_of_the_checkpoint_with_different_damage_are_combined() {
+fn copies_of_the_checkpoint_with_different_corruption_are_combined() {
     let disk = FaultyDisk::new(512);
     let (mut log, _) = open(&disk, 1);
     fill(&mut log, 0, 50);
     checkpoint(&log);
     drop(log);
     let intact = disk.contents("checkpoint");
-    damage(&disk, "checkpoint", 2_048, 512);
-    damage(&disk, "checkpoint.copy", 50, 1);
+    corrupt(&disk, "checkpoint", 2_048, 512);
+    corrupt(&disk, "checkpoint.copy", 50, 1);
     assert_eq!(open(&disk, 2).1.snapshots, 1);
     assert_eq!(disk.contents("checkpoint"), intact);
     assert_eq!(disk.contents("checkpoint.copy"), intact);
 
-    damage(&disk, "checkpoint", 2_048, 1);
-    damage(&disk, "checkpoint.copy", 3_000, 1);
+    corrupt(&disk, "checkpoint", 2_048, 1);
+    corrupt(&disk, "checkpoint.copy", 3_000, 1);
     let changes = disk.changes();
     let options = Options {
         accepts_loss: true,
@@ -295,7 +295,7 @@ fn full_volume_needs_no_second_copy_of_the_checkpoint() {
 
 /// Whatever the corruption, recovery must succeed and return every intact record.
 #[test]
-fn log_opens_after_random_damage() {
+fn log_opens_after_random_corruption() {
     for_each_seed(300, "log_opens_after_random_damage", |seed| {
         let mut random = Random(seed);
         let disk = FaultyDisk::new(512);
@@ -323,7 +323,7 @@ fn log_opens_after_random_damage() {
             let file = &files[random.below(files.len())];
             let offset = 8_192 + random.below(12_000);
             let len = 1 + random.below(700);
-            damage(&disk, file, offset, len);
+            corrupt(&disk, file, offset, len);
             for (number, place) in &places {
                 let record = place.offset as usize - 40..(place.offset + place.len) as usize;
                 if file_name(place.segment) == *file

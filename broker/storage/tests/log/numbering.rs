@@ -64,7 +64,7 @@ fn ids_continue_after_a_restart() {
 
 /// A node that guessed the wrong terms would miss membership changes.
 #[test]
-fn terms_of_damaged_records_are_unknown() {
+fn terms_of_corrupt_records_are_unknown() {
     let disk = FaultyDisk::new(512);
     let (mut log, _) = open(&disk, 1);
     let mut ids: Vec<RecordId> = (0..4).map(|_| append(&mut log, 500)).collect();
@@ -169,7 +169,7 @@ fn segment(seq: u32, previous: RecordId) -> SegmentFile {
 }
 
 /// Checks that opening the log fails, and that the inspection reports the same corruption.
-fn assert_damaged(disk: &FaultyDisk, expected: &Fault) {
+fn assert_corrupt(disk: &FaultyDisk, expected: &Fault) {
     let error = Log::open(disk.restart(), small(SEGMENT_LEN, 1), |_| {}).err();
     let Some(OpenError::Corrupt {
         file,
@@ -190,7 +190,7 @@ fn assert_damaged(disk: &FaultyDisk, expected: &Fault) {
 }
 
 #[test]
-fn record_out_of_order_is_damage() {
+fn record_out_of_order_is_corruption() {
     for (next, text) in [
         (
             id(2, 2),
@@ -217,12 +217,12 @@ fn record_out_of_order_is_damage() {
             offset,
             reason: text.to_owned(),
         };
-        assert_damaged(&disk, &fault);
+        assert_corrupt(&disk, &fault);
     }
 }
 
 #[test]
-fn segment_that_begins_after_another_record_is_damage() {
+fn segment_that_begins_after_another_record_is_corruption() {
     let disk = FaultyDisk::new(512);
     let mut first = segment(0, RecordId::default());
     first.append(ENTRY, 0, id(1, 1), b"one");
@@ -235,5 +235,5 @@ fn segment_that_begins_after_another_record_is_damage() {
         offset: 0,
         reason: reason.to_owned(),
     };
-    assert_damaged(&disk, &fault);
+    assert_corrupt(&disk, &fault);
 }

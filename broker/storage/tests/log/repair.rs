@@ -26,7 +26,7 @@ fn two_nodes() -> [(FaultyDisk, Log<FaultyDisk>); 2] {
     [(disk, log), (other, other_log)]
 }
 
-fn damage(disk: &FaultyDisk, segment: u32, offset: usize, len: usize) {
+fn corrupt(disk: &FaultyDisk, segment: u32, offset: usize, len: usize) {
     let mut bytes = disk.contents(&file_name(segment)).unwrap();
     bytes[offset..offset + len].fill(0xa5);
     disk.set_contents(&file_name(segment), &bytes);
@@ -43,21 +43,21 @@ fn two_nodes_repair_each_other() {
         (&disk, 12_096, 1_500),
         (&other_disk, 16_096, 700),
     ] {
-        damage(disk, 1, offset, len);
+        corrupt(disk, 1, offset, len);
     }
-    for (damaged, intact, count) in [(&reader, &other, 2), (&other, &reader, 1)] {
-        let parts = damaged.damaged_parts(1).unwrap();
+    for (corrupt, intact, count) in [(&reader, &other, 2), (&other, &reader, 1)] {
+        let parts = corrupt.corrupt_parts(1).unwrap();
         assert_eq!(parts.len(), count);
         for part in parts {
             let records = intact.intact_records(&part).unwrap().expect("it has them");
-            assert_eq!(damaged.intact_records(&part).unwrap(), None);
+            assert_eq!(corrupt.intact_records(&part).unwrap(), None);
             let mut changed = records.to_vec();
             changed[50] ^= 1;
-            damaged.replace(&part, &changed).unwrap();
-            assert_eq!(damaged.damaged_parts(1).unwrap()[0].start, part.start);
-            assert!(damaged.replace(&part, &records).unwrap());
+            corrupt.replace(&part, &changed).unwrap();
+            assert_eq!(corrupt.corrupt_parts(1).unwrap()[0].start, part.start);
+            assert!(corrupt.replace(&part, &records).unwrap());
         }
-        assert_eq!(damaged.damaged_parts(1).unwrap(), []);
+        assert_eq!(corrupt.corrupt_parts(1).unwrap(), []);
     }
     assert_eq!(disk.contents(&file_name(1)).unwrap(), before);
 }
@@ -85,15 +85,15 @@ fn end_of_a_segment_is_repaired_with_its_seal() {
             delete_next_segment(&other_log);
         }
         let before = disk.contents(&file_name(1)).unwrap();
-        damage(&disk, 1, 18_096, before.len() - 18_096);
+        corrupt(&disk, 1, 18_096, before.len() - 18_096);
         let reader = log.reader();
         let other = other_log.reader();
-        let parts = reader.damaged_parts(1).unwrap();
+        let parts = reader.corrupt_parts(1).unwrap();
         assert_eq!(parts.len(), 1);
         let records = other.intact_records(&parts[0]).unwrap();
         let records = records.expect("it has them");
         assert!(reader.replace(&parts[0], &records).unwrap());
-        assert_eq!(reader.damaged_parts(1).unwrap(), []);
+        assert_eq!(reader.corrupt_parts(1).unwrap(), []);
         assert_eq!(disk.contents(&file_name(1)).unwrap(), before);
     }
 }
@@ -113,8 +113,8 @@ fn end_of_a_segment_is_not_repaired_with_records_of_a_former_leader() {
     }
     log.sync().unwrap();
     delete_next_segment(&log);
-    damage(&disk, 1, 9_096, SEGMENT_LEN as usize - 9_096);
-    let parts = reader.damaged_parts(1).unwrap();
+    corrupt(&disk, 1, 9_096, SEGMENT_LEN as usize - 9_096);
+    let parts = reader.corrupt_parts(1).unwrap();
     assert_eq!((parts.len(), parts[0].last, parts[0].next), (1, None, None));
     assert_eq!(other.intact_records(&parts[0]).unwrap(), None);
 }
@@ -131,9 +131,9 @@ fn end_of_the_log_is_repaired_before_and_after_a_new_term() {
         let segment = end.point.segment;
         let offset = end.point.offset as usize;
         let before = disk.contents(&file_name(segment)).unwrap();
-        damage(&disk, segment, 9_096, offset - 9_096);
+        corrupt(&disk, segment, 9_096, offset - 9_096);
         let reader = log.reader();
-        let mut parts = reader.damaged_parts(segment).unwrap();
+        let mut parts = reader.corrupt_parts(segment).unwrap();
         assert_eq!(parts.len(), 1);
         parts[0].last = log.terms().at(end.last.index);
         let records = other_log.reader().intact_records(&parts[0]).unwrap();
@@ -153,8 +153,8 @@ fn end_of_the_log_is_repaired_before_and_after_a_new_term() {
 fn check_of_an_open_log_repairs_the_header_of_a_segment() {
     let [(disk, log), _] = two_nodes();
     let before = disk.contents(&file_name(1)).unwrap();
-    damage(&disk, 1, 0, 8_192);
-    assert_eq!(log.reader().damaged_parts(1).unwrap(), []);
+    corrupt(&disk, 1, 0, 8_192);
+    assert_eq!(log.reader().corrupt_parts(1).unwrap(), []);
     assert_eq!(disk.contents(&file_name(1)).unwrap(), before);
 }
 
@@ -170,8 +170,8 @@ fn records_of_a_different_log_are_refused() {
         log.sync().unwrap();
     }
     let place = place.unwrap();
-    damage(&disk, place.segment, place.offset as usize + 100, 10);
-    let parts = log.reader().damaged_parts(place.segment).unwrap();
+    corrupt(&disk, place.segment, place.offset as usize + 100, 10);
+    let parts = log.reader().corrupt_parts(place.segment).unwrap();
     assert_eq!(parts.len(), 1);
     assert_eq!(other_log.reader().intact_records(&parts[0]).unwrap(), None);
 }
@@ -187,8 +187,8 @@ fn log_that_cannot_be_opened_has_records_for_others() {
 
     let reader = log.reader();
     for (segment, has_it) in [(1, true), (0, false)] {
-        damage(&disk, segment, 12_096, 1_500);
-        let part = reader.damaged_parts(segment).unwrap()[0];
+        corrupt(&disk, segment, 12_096, 1_500);
+        let part = reader.corrupt_parts(segment).unwrap()[0];
         assert!(!other.is_before(&part), "it gets no further records");
         let records = other.intact_records(&part).unwrap();
         let is_repaired = records.is_some_and(|it| reader.replace(&part, &it).unwrap());
@@ -200,26 +200,26 @@ fn log_that_cannot_be_opened_has_records_for_others() {
 fn repair_from(log: &Log<FaultyDisk>, other: &Log<FaultyDisk>) -> Vec<Missing> {
     let reader = log.reader();
     let other = other.reader();
-    for part in reader.damaged_parts(1).unwrap() {
+    for part in reader.corrupt_parts(1).unwrap() {
         if let Ok(records) = other.offer(&part).unwrap() {
             assert!(reader.replace(&part, &records).unwrap());
         }
     }
-    let parts = reader.damaged_parts(1).unwrap();
+    let parts = reader.corrupt_parts(1).unwrap();
     let answers = parts.iter().map(|part| other.offer(part).unwrap());
     answers.map(Result::unwrap_err).collect()
 }
 
 #[test]
-fn overlapping_damage_costs_only_the_records_that_no_log_has() {
+fn overlapping_corruption_costs_only_the_records_that_no_log_has() {
     let [(disk, log), (other_disk, other_log)] = two_nodes();
     // Records are 944 bytes long. Corrupt records 1 to 4 of the segment in one log, and 4 to 7 in
     // the other.
-    damage(&disk, 1, 8_192 + 944, 4 * 944);
-    damage(&other_disk, 1, 8_192 + 4 * 944, 4 * 944);
-    assert_eq!(repair_from(&log, &other_log), [Missing::Damaged]);
-    assert_eq!(repair_from(&other_log, &log), [Missing::Damaged]);
-    let lost_parts = log.reader().damaged_parts(1).unwrap();
+    corrupt(&disk, 1, 8_192 + 944, 4 * 944);
+    corrupt(&other_disk, 1, 8_192 + 4 * 944, 4 * 944);
+    assert_eq!(repair_from(&log, &other_log), [Missing::Corrupt]);
+    assert_eq!(repair_from(&other_log, &log), [Missing::Corrupt]);
+    let lost_parts = log.reader().corrupt_parts(1).unwrap();
     assert_eq!(lost_parts[0].len(), 944);
     assert!(!log.reader().is_intact_behind_checkpoint().unwrap());
 
@@ -231,9 +231,9 @@ fn overlapping_damage_costs_only_the_records_that_no_log_has() {
     let count = |found| records += usize::from(matches!(found, Recovered::Record { .. }));
     Log::open(disk.restart(), options.clone(), count).unwrap();
     assert_eq!(records, 40, "the first record of the term and 39 others");
-    let more_damaged = disk.restart();
-    damage(&more_damaged, 2, 9_000, 10);
-    assert!(Log::open(more_damaged, options, |_| {}).is_err());
+    let more_corrupt = disk.restart();
+    corrupt(&more_corrupt, 2, 9_000, 10);
+    assert!(Log::open(more_corrupt, options, |_| {}).is_err());
 
     delete_next_segment(&other_log);
     assert!(other_log.reader().is_intact_behind_checkpoint().unwrap());

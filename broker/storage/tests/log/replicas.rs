@@ -43,7 +43,7 @@ impl Content {
                 payload,
                 ..
             } => self.records.push((id, position, tag, payload)),
-            damaged @ Recovered::Damaged { .. } => panic!("{damaged:?}"),
+            corrupt @ Recovered::Corrupt { .. } => panic!("{corrupt:?}"),
         }
     }
 

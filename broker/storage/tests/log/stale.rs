@@ -64,7 +64,7 @@ fn blocks_from_before_a_cut_are_repaired() {
                 assert!(pieces.next(1_000).is_err(), "a follower gets old records");
                 assert!(reader.read(first).is_err());
             }
-            for part in reader.damaged_parts(0).unwrap() {
+            for part in reader.corrupt_parts(0).unwrap() {
                 let records = other.offer(&part).unwrap().expect("it has them");
                 assert!(reader.replace(&part, &records).unwrap());
             }
@@ -152,7 +152,7 @@ fn stamps_are_the_same_on_a_follower_after_a_restart_and_after_a_restore() {
 }
 
 #[test]
-fn one_file_of_another_cluster_is_damage() {
+fn one_file_of_another_cluster_is_corruption() {
     let disks = [0, 7].map(|cluster_id| {
         let disk = FaultyDisk::new(512);
         let options = Options {
@@ -202,17 +202,17 @@ fn records_that_were_lost_between_two_terms_get_their_stamps_with_a_repair() {
         lead(&mut log, term);
         positions.extend(append(&mut log, 6, 900));
     }
-    let damaged = disk.restart();
-    let mut bytes = damaged.contents(&file_name(0)).unwrap();
+    let corrupt = disk.restart();
+    let mut bytes = corrupt.contents(&file_name(0)).unwrap();
     bytes[12_288..16_384].fill(0);
-    damaged.set_contents(&file_name(0), &bytes);
+    corrupt.set_contents(&file_name(0), &bytes);
     let options = Options {
         accepts_loss: true,
         ..small(SEGMENT_LEN, 2)
     };
-    let reader = Log::open(damaged, options, |_| {}).unwrap().reader();
+    let reader = Log::open(corrupt, options, |_| {}).unwrap().reader();
     assert_eq!(reader.stamp(positions[6]), None);
-    for part in reader.damaged_parts(0).unwrap() {
+    for part in reader.corrupt_parts(0).unwrap() {
         let records = log.reader().offer(&part).unwrap().expect("it has them");
         assert!(reader.replace(&part, &records).unwrap());
     }

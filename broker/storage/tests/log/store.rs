@@ -196,7 +196,7 @@ fn open(disk: &FaultyDisk, segment_len: u32, seed: u64) -> (Log<FaultyDisk>, Fou
                 position,
                 payload,
             }),
-            damaged @ Recovered::Damaged { .. } => panic!("{damaged:?}"),
+            corrupt @ Recovered::Corrupt { .. } => panic!("{corrupt:?}"),
         },
     );
     let log = log.unwrap();

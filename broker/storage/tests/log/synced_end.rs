@@ -54,7 +54,7 @@ fn assert_continues(disk: &FaultyDisk) -> RecordId {
     assert!(
         found
             .iter()
-            .any(|it| matches!(it, Recovered::Damaged { .. }))
+            .any(|it| matches!(it, Recovered::Corrupt { .. }))
     );
     log.append(&record(&item(99, 900))).unwrap();
     log.replay(|_| {}).unwrap();
@@ -117,24 +117,24 @@ fn lost_seal_at_the_end_is_detected() {
 #[test]
 fn lost_end_is_repaired_by_another_node() {
     let (disk, log) = synced_log(20);
-    let damaged = disk.restart();
-    zero_last_block(&damaged, log.end());
+    let corrupt = disk.restart();
+    zero_last_block(&corrupt, log.end());
     let options = Options {
         accepts_loss: true,
         ..small(SEGMENT_LEN, 2)
     };
-    let reader = Log::open(damaged.clone(), options, |_| {})
+    let reader = Log::open(corrupt.clone(), options, |_| {})
         .unwrap()
         .reader();
-    for part in reader.damaged_parts(log.active_segment()).unwrap() {
+    for part in reader.corrupt_parts(log.active_segment()).unwrap() {
         let records = log.reader().intact_records(&part).unwrap().unwrap();
         assert!(reader.replace(&part, &records).unwrap());
     }
-    assert_eq!(open(damaged, small(SEGMENT_LEN, 3)).unwrap().1.len(), 20);
+    assert_eq!(open(corrupt, small(SEGMENT_LEN, 3)).unwrap().1.len(), 20);
 }
 
 #[test]
-fn log_opens_with_a_damaged_or_missing_file_on_a_full_volume() {
+fn log_opens_with_a_corrupt_or_missing_file_on_a_full_volume() {
     for is_missing in [false, true] {
         let (disk, _) = synced_log(3);
         if is_missing {
@@ -159,7 +159,7 @@ fn log_opens_with_a_damaged_or_missing_file_on_a_full_volume() {
 }
 
 #[test]
-fn only_damage_loses_the_file() {
+fn only_corruption_loses_the_file() {
     assert!(!is_lost(&FaultyDisk::new(512)).unwrap());
     for is_missing in [false, true] {
         let (disk, _) = synced_log(3);

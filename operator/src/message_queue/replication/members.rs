@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use warren_client::{Answer, BrokerApi, BrokerError, encoded};
 use warren_contract::members::{
-    self, HAND_OVER_PATH, LIMIT_PATH, Member, MembersLimit, PATH as MEMBERS_PATH,
+    self, LEADERSHIP_TRANSFER_PATH, LIMIT_PATH, Member, MembersLimit, PATH as MEMBERS_PATH,
 };
 use warren_contract::problems::Problem as BrokerProblem;
 use warren_crds::Role;
@@ -69,7 +69,12 @@ pub(crate) async fn limit_members(broker: &BrokerApi, limit: i32) -> Result<(), 
 /// # Errors
 /// No other broker can lead now.
 pub(crate) async fn hand_over(broker: &BrokerApi) -> Result<(), BrokerError> {
-    check(broker.call(Method::PUT, HAND_OVER_PATH, None).await?).map(drop)
+    check(
+        broker
+            .call(Method::PUT, LEADERSHIP_TRANSFER_PATH, None)
+            .await?,
+    )
+    .map(drop)
 }
 
 fn check(answer: Answer) -> Result<Answer, BrokerError> {

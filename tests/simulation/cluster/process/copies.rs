@@ -4,7 +4,7 @@ use warren_replication::{
     LogTerms, Member, Membership, Node, OfferedLog, OldRecords, SharedMember,
 };
 use warren_storage::{
-    DamagedPart, LogError, OpenError, Options, reader_of_segments, receive_file, remove_log,
+    CorruptPart, LogError, OpenError, Options, reader_of_segments, receive_file, remove_log,
     set_aside_log,
 };
 
@@ -68,7 +68,7 @@ impl Process {
     pub(super) fn follow_with_own_log(
         &mut self,
         mut membership: Membership,
-        lost_parts: Vec<DamagedPart>,
+        lost_parts: Vec<CorruptPart>,
     ) {
         self.stage = Stage::Copies(None);
         self.offered_log = OfferedLog::Closed;

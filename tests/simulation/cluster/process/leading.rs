@@ -1,4 +1,4 @@
-//! The tasks of a leader beside its shards. See `mod.rs`, `membership.rs` and `hand_over.rs` in `broker/node/cluster/src/`.
+//! The tasks of a leader beside its shards. See `mod.rs`, `membership.rs` and `leadership_transfer.rs` in `broker/node/cluster/src/`.
 
 use std::time::Duration;
 

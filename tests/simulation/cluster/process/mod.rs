@@ -12,7 +12,7 @@ use std::mem;
 use std::time::Duration;
 
 use warren_replication::{
-    Ballot, Body, DamagedLog, Event, FirstRecord, LogAtStart, LogTerms, MEMBERS_SHARD, Member,
+    Ballot, Body, CorruptLog, Event, FirstRecord, LogAtStart, LogTerms, MEMBERS_SHARD, Member,
     MemberFile, Members, Membership, Message, Node, NodeId, OfferedLog, Output, RecordId,
     SharedMember, Slots, Start, View, note_lost_synced_end,
 };
@@ -64,7 +64,7 @@ enum Stage {
     /// Asks other nodes for a checkpoint. The log ends with this record.
     RepairsCheckpoint(Retention<FaultyDisk>, RecordId),
     /// Asks other nodes for damaged records.
-    Repairs(Box<DamagedLog<FaultyDisk>>),
+    Repairs(Box<CorruptLog<FaultyDisk>>),
     /// Copies all files of the leader on this connection. Without one, the process opens it when it knows the leader.
     Copies(Option<u64>),
     Follows(Box<Copier>),
@@ -180,7 +180,7 @@ impl Process {
             found => found.expect("the disk works"),
         };
         let terms = found.opened().map(|log| log.terms().clone());
-        start.damage = found.damage();
+        start.corruption = found.corruption();
         let mut process = Self {
             endpoint: Endpoint {
                 machine,
@@ -214,7 +214,7 @@ impl Process {
         };
         match found {
             LogAtStart::Opened(log) => process.follow_with(log),
-            LogAtStart::Damaged(last) => process.begin_repair(last),
+            LogAtStart::Corrupt(last) => process.begin_repair(last),
             LogAtStart::Unreadable | LogAtStart::Replaced => {}
         }
         Some(process)

@@ -1,11 +1,11 @@
 //! Repairs the log of a node with the records and checkpoints of others. See `broker/node/cluster/src/other_logs.rs`.
 
 use warren_replication::{
-    DamagedLog, FoundRecords, NextStep, OfferedLog, OtherLogs, RecordId, Repaired, SharedMember,
+    CorruptLog, FoundRecords, NextStep, OfferedLog, OtherLogs, RecordId, Repaired, SharedMember,
     Source, ask_members, last_for_checkpoint, repair_segment,
 };
 use warren_storage::{
-    DamagedPart, FaultyDisk, LogError, Retention, is_no_space, reader_of_segments,
+    CorruptPart, FaultyDisk, LogError, Retention, is_no_space, reader_of_segments,
 };
 
 use super::peers::{Listener, Presence};
@@ -15,7 +15,7 @@ use super::{Environment, Process, Stage};
 pub(in crate::cluster) struct ReachableLogs<'a>(pub &'a Process, pub &'a Environment<'a>);
 
 impl OtherLogs for ReachableLogs<'_> {
-    fn records(&self, part: &DamagedPart) -> FoundRecords {
+    fn records(&self, part: &CorruptPart) -> FoundRecords {
         let Self(process, env) = self;
         ask_members(&process.consensus, part, |asked, part| {
             let log = match asked {
@@ -59,10 +59,10 @@ impl Process {
     }
 
     fn begin_repair_of_records(&mut self, last: RecordId) {
-        let opened = DamagedLog::open(self.disk.clone(), self.options.clone(), last);
-        if let Some(damaged) = opened.expect("the disk works") {
-            self.offered_log = OfferedLog::Readable(damaged.reader());
-            self.stage = Stage::Repairs(Box::new(damaged));
+        let opened = CorruptLog::open(self.disk.clone(), self.options.clone(), last);
+        if let Some(corrupt) = opened.expect("the disk works") {
+            self.offered_log = OfferedLog::Readable(corrupt.reader());
+            self.stage = Stage::Repairs(Box::new(corrupt));
         } else {
             self.follow_with_own_log(self.consensus.membership(), Vec::new());
         }
@@ -82,9 +82,9 @@ impl Process {
             } else if has_leader {
                 self.stage = Stage::Copies(None);
             }
-        } else if let Stage::Repairs(damaged) = &self.stage {
+        } else if let Stage::Repairs(corrupt) = &self.stage {
             let membership = self.consensus.membership();
-            match damaged.repair(&others, has_leader).expect("the disk works") {
+            match corrupt.repair(&others, has_leader).expect("the disk works") {
                 NextStep::Repeat => {}
                 NextStep::Open => {
                     env.coverage.add("repaired logs", 1);

@@ -26,14 +26,14 @@ pub(super) enum Fault {
     /// The large packets of a machine get lost.
     SmallPackets,
     SlowNetwork,
-    DamagedPiece,
+    CorruptPiece,
     HealedNetwork,
     SlowDisk,
     FastDisks,
     FullVolume,
     FreedVolume,
     /// The process lets another node lead, and stops.
-    HandOver,
+    LeadershipTransfer,
     IdleClients,
     /// A person takes a snapshot of the volume.
     CopiedVolume,
@@ -54,13 +54,13 @@ const FAULTS: [(Fault, usize); 21] = [
     (Fault::BrokenConnections, 10),
     (Fault::SmallPackets, 3),
     (Fault::SlowNetwork, 4),
-    (Fault::DamagedPiece, 4),
+    (Fault::CorruptPiece, 4),
     (Fault::HealedNetwork, 20),
     (Fault::SlowDisk, 12),
     (Fault::FastDisks, 6),
     (Fault::FullVolume, 4),
     (Fault::FreedVolume, 8),
-    (Fault::HandOver, 6),
+    (Fault::LeadershipTransfer, 6),
     (Fault::IdleClients, 4),
     (Fault::CopiedVolume, 10),
 ];
@@ -136,15 +136,15 @@ impl World {
             Fault::BrokenConnections => self.network.break_some(),
             Fault::SmallPackets => _ = self.network.narrow.insert(number),
             Fault::SlowNetwork => self.network.delay_max = self.random.pick(&[20, 100, 600]),
-            Fault::DamagedPiece => self.network.damages_piece = true,
+            Fault::CorruptPiece => self.network.damages_piece = true,
             Fault::HealedNetwork => self.network.heal(),
             Fault::SlowDisk => self.slow_disk_down(number),
             Fault::FastDisks => self.speed_disks_up(),
             Fault::FullVolume => machine.limit_free_space(self.random.below(20_000) as u64),
             Fault::FreedVolume => machine.reset_space(),
-            Fault::HandOver => {
+            Fault::LeadershipTransfer => {
                 if let Some(process) = &machine.process {
-                    process.consensus.step(Member::hand_over);
+                    process.consensus.step(Member::transfer_leadership);
                     machine.stop_at = Some(now + Duration::from_secs(2));
                 }
             }

@@ -69,7 +69,7 @@ pub(super) struct Vote {
     pub(super) node: NodeId,
     pub(super) process: u64,
     /// True if the node knows of damage to its log.
-    pub(super) is_damaged: bool,
+    pub(super) is_corrupt: bool,
     pub(super) has_bad_volume: bool,
 }
 

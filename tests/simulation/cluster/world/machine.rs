@@ -190,7 +190,7 @@ impl World {
             location: NonZeroU64::new(number as u64 + 1),
             time_of_day: machine.first_time_of_day + self.network.now,
             random: self.random.next_u64(),
-            damage: None,
+            corruption: None,
             proof: machine.proof.take(),
         };
         let has_proof = start.proof.is_some();

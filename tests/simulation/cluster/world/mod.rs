@@ -343,9 +343,9 @@ impl World {
         leader.bodies.others = disks;
         let result = action(&mut self.clients, leader, &mut self.random);
         self.ledger.confirmed.extend(leader.released.drain(..));
-        let damaged = mem::take(&mut leader.bodies.damaged);
-        if damaged > 0 {
-            self.coverage.add("damaged messages", damaged);
+        let corrupt = mem::take(&mut leader.bodies.corrupt);
+        if corrupt > 0 {
+            self.coverage.add("damaged messages", corrupt);
         }
         Some(result)
     }
@@ -429,7 +429,7 @@ impl World {
         let leader = self.machines[number].process.as_mut();
         if leader
             .and_then(Process::serving)
-            .is_some_and(|it| it.has_skipped_damage)
+            .is_some_and(|it| it.has_skipped_corruption)
         {
             assert!(
                 self.ledger.has_accepted_loss,

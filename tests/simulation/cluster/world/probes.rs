@@ -34,13 +34,13 @@ impl World {
             };
             for end in [shorter, older] {
                 assert!(
-                    !votes(process, term + 1, Ballot::HandOver, end),
+                    !votes(process, term + 1, Ballot::LeadershipTransfer, end),
                     "machine {number} has record {last} and votes for {end}"
                 );
             }
         }
         let has_voted = process.saved.term == term && process.saved.vote.is_some();
-        let votes_twice = has_voted && votes(process, term, Ballot::HandOver, COMPLETE);
+        let votes_twice = has_voted && votes(process, term, Ballot::LeadershipTransfer, COMPLETE);
         assert!(!votes_twice, "machine {number} votes twice in term {term}");
         assert!(
             process.log().is_some() || after(process, term, Body::TakeOver).term() == term,

@@ -29,11 +29,11 @@ impl World {
         let has_log = process.log().is_some();
         // The damage of a single broker stays in its log until a checkpoint. With listed nodes, it asks them before it opens
         // that log.
-        let has_old_damage =
+        let has_old_corruption =
             self.ledger.has_accepted_loss && !has_log && process.node == self.members.founder;
         assert!(
             machine.is_bad
-                || has_old_damage
+                || has_old_corruption
                 || process.saved.pending_copy.is_some()
                 || end >= machine.durable,
             "machine {number} has lost synced records: {}",
@@ -114,7 +114,7 @@ impl World {
                 self.check_election(number, *term, *ballot, votes, end);
             }
             Event::SteppedDown {
-                reason: Resignation::HandedOver(successor),
+                reason: Resignation::Transferred(successor),
                 ..
             } => self.check_successor(*successor, end),
             Event::Stopped(Stop::LeaderLacksRecords { .. }) => {
@@ -140,7 +140,7 @@ impl World {
             machine: number,
             node: process.node,
             process: process.endpoint.process,
-            is_damaged: process.consensus.node(Node::damage).is_some(),
+            is_corrupt: process.consensus.node(Node::corruption).is_some(),
             has_bad_volume: self.machines[number].is_bad,
         };
         let election = self.ledger.elections.entry((term, candidate));
@@ -221,7 +221,7 @@ impl World {
             return false;
         }
         assert!(
-            waited >= WAIT && is_majority(&|vote| !vote.is_damaged),
+            waited >= WAIT && is_majority(&|vote| !vote.is_corrupt),
             "machine {number} leads after {waited:?} with {votes:?}: {}",
             self.describe()
         );
@@ -231,7 +231,7 @@ impl World {
     /// Decides whether an election after the wait may lose records: one of its voters has not detected its bad volume, and an
     /// absent node has a newer log.
     fn note_remaining_case(&mut self, end: RecordId, votes: &[Vote]) {
-        let is_deceived = |vote: &Vote| vote.has_bad_volume && !vote.is_damaged;
+        let is_deceived = |vote: &Vote| vote.has_bad_volume && !vote.is_corrupt;
         let is_missed = |number: usize| {
             let machine = &self.machines[number];
             let written = machine.process.as_ref().map(|it| it.consensus.last());
@@ -289,7 +289,7 @@ impl World {
             return;
         }
         // A copy of the leader's log can be shorter than the replaced log, whose remaining records follow.
-        if process.consensus.node(Node::damage).is_some() {
+        if process.consensus.node(Node::corruption).is_some() {
             return;
         }
         assert!(

@@ -31,10 +31,10 @@ const SCENARIOS: [(Scenario, usize); 13] = [
     (World::remove_member, 2),
     (World::lose_volume_during_a_copy, 1),
     (World::recover_and_return, 1),
-    (World::damage_everywhere, 1),
-    (World::damage_waiting_messages, 1),
+    (World::corruption_everywhere, 1),
+    (World::corruption_waiting_messages, 1),
     (World::slow_leader_down, 1),
-    (World::restart_before_a_hand_over, 1),
+    (World::restart_before_a_leadership_transfer, 1),
 ];
 
 impl World {
@@ -276,17 +276,17 @@ impl World {
     }
 
     /// All nodes have damaged records, each at another place.
-    fn damage_everywhere(&mut self, _: &[usize]) {
+    fn corruption_everywhere(&mut self, _: &[usize]) {
         self.is_quiet = true;
         if self.pass_until(2_000, |world| world.is_healthy() && world.has_equal_logs()) {
-            self.damage_all_logs();
+            self.corruption_all_logs();
         }
         self.is_quiet = false;
         self.pass(3_000);
     }
 
     /// The leader has to deliver messages from a misdirected block.
-    fn damage_waiting_messages(&mut self, machines: &[usize]) {
+    fn corruption_waiting_messages(&mut self, machines: &[usize]) {
         self.pass(500);
         // Few blocks have a waiting message, and the check of the log soon repairs them.
         for _ in 0..200 {
@@ -306,7 +306,7 @@ impl World {
     }
 
     /// The leader stops while a follower restarts, so that a process starts during the election.
-    fn restart_before_a_hand_over(&mut self, machines: &[usize]) {
+    fn restart_before_a_leadership_transfer(&mut self, machines: &[usize]) {
         let (restarted, others) = machines[1..].split_at(1);
         self.end_process(restarted[0], false);
         self.machines[restarted[0]].start_at = self.network.now + Duration::from_millis(300);
@@ -314,7 +314,7 @@ impl World {
             others[1..].iter().for_each(|it| self.restart_process(*it));
         }
         self.pass(100);
-        self.cause(Fault::HandOver, machines[0]);
+        self.cause(Fault::LeadershipTransfer, machines[0]);
         self.pass(50);
         self.restart_process(machines[0]);
         self.wait_for_next_leader(4_000);
@@ -328,7 +328,7 @@ impl World {
             self.pass_below(1_500);
             self.copy_volume(0);
             if self.random.once_in(2) {
-                self.damage_only_copy();
+                self.corruption_only_copy();
             }
             self.pass_below(1_500);
             self.listed = self.machines.len();
@@ -341,7 +341,7 @@ impl World {
     }
 
     /// Damages records of a broker without others.
-    fn damage_only_copy(&mut self) {
+    fn corruption_only_copy(&mut self) {
         let fault = self
             .random
             .pick(&[VolumeFault::MisdirectedBlock, VolumeFault::LostLastBlock]);

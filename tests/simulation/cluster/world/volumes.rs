@@ -27,7 +27,7 @@ pub(super) enum VolumeFault {
     DeletedCheckpoint,
     DeletedLog,
     /// One slot or both are overwritten, or the file is shortened.
-    DamagedMemberFile,
+    CorruptMemberFile,
     DeletedMemberFile,
     OldVolume,
     /// Only the log returns to an old copy.
@@ -49,7 +49,7 @@ pub(super) const VOLUME_FAULTS: [(VolumeFault, usize); 15] = [
     (VolumeFault::DeletedSegment, 2),
     (VolumeFault::DeletedCheckpoint, 2),
     (VolumeFault::DeletedLog, 2),
-    (VolumeFault::DamagedMemberFile, 3),
+    (VolumeFault::CorruptMemberFile, 3),
     (VolumeFault::DeletedMemberFile, 2),
     (VolumeFault::OldVolume, 10),
     (VolumeFault::OldLog, 3),
@@ -84,7 +84,7 @@ impl World {
         let has_same_id = self.machines.iter().filter(|it| it.node == machine.node);
         if machine.is_bad
             && self.is_proven_voter(number)
-            && self.process(number).is_some_and(has_no_damage)
+            && self.process(number).is_some_and(has_no_corruption)
             && has_same_id.count() == 1
         {
             self.trace(number, &"the volume is good again");
@@ -159,7 +159,7 @@ impl World {
             VolumeFault::DeletedSegment => delete(&disk, &choose(&segments, random)?)?,
             VolumeFault::DeletedCheckpoint => delete(&disk, checkpoint::FILE_NAME)?,
             VolumeFault::DeletedLog => return with_member_file(empty_disk(random), &disk),
-            VolumeFault::DamagedMemberFile => damage_member_file(&disk, random)?,
+            VolumeFault::CorruptMemberFile => corruption_member_file(&disk, random)?,
             VolumeFault::DeletedMemberFile => delete(&disk, MEMBER_FILE)?,
             VolumeFault::OldVolume => return self.old_copy(number),
             VolumeFault::OldLog => {
@@ -216,7 +216,7 @@ impl World {
 
     /// Changes records in a different sealed segment of each node, so that they have to repair each other. Warren promises
     /// this beyond the specification.
-    pub(super) fn damage_all_logs(&mut self) {
+    pub(super) fn corruption_all_logs(&mut self) {
         let count = self.machines.len();
         for number in 0..count {
             self.end_process(number, false);
@@ -237,12 +237,12 @@ impl World {
 }
 
 /// Returns whether the next process would find no damage on the volume.
-fn has_no_damage(process: &Process) -> bool {
+fn has_no_corruption(process: &Process) -> bool {
     let Some(log) = process.log() else {
         return false;
     };
     process.is_intact
-        && process.saved.damage.is_none()
+        && process.saved.corruption.is_none()
         && log
             .reader()
             .is_intact_behind_checkpoint()
@@ -339,7 +339,7 @@ fn zero_last_block(disk: &FaultyDisk, name: &str, random: &mut Random) -> Option
     Some(())
 }
 
-fn damage_member_file(disk: &FaultyDisk, random: &mut Random) -> Option<()> {
+fn corruption_member_file(disk: &FaultyDisk, random: &mut Random) -> Option<()> {
     match random.below(4) {
         0 => shorten(disk, MEMBER_FILE, random),
         1 => change_bytes(disk, MEMBER_FILE, 0..SLOT_LEN, random),

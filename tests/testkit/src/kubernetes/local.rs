@@ -417,7 +417,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cluster_with_a_damaged_state_can_be_removed() -> Result<()> {
+    fn cluster_with_a_corrupt_state_can_be_removed() -> Result<()> {
         let clusters = tempfile::tempdir()?;
         let cluster = clusters.path().join("damaged-state");
         std::fs::create_dir(&cluster)?;

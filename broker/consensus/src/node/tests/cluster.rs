@@ -6,7 +6,7 @@ use core::time::Duration;
 
 use super::{members, ms};
 use crate::{
-    Accepted, Batch, Damage, HEARTBEAT, Listed, LogTerms, MemberFile, Node, NodeId, OldRecords,
+    Accepted, Batch, Corruption, HEARTBEAT, Listed, LogTerms, MemberFile, Node, NodeId, OldRecords,
     Output, ProcessId, Proof, RecordId, Start, WaitReason,
 };
 
@@ -73,10 +73,15 @@ impl Cluster {
         self.start_with(node, None, None);
     }
 
-    pub(super) fn start_with(&mut self, node: u64, damage: Option<Damage>, proof: Option<Proof>) {
+    pub(super) fn start_with(
+        &mut self,
+        node: u64,
+        corruption: Option<Corruption>,
+        proof: Option<Proof>,
+    ) {
         self.counter += 1;
         let Volume { file, mut log } = self.volumes[&node].clone();
-        if damage.is_some() {
+        if corruption.is_some() {
             log = LogTerms::default();
         }
         let start = Start {
@@ -87,7 +92,7 @@ impl Cluster {
             location: NonZeroU64::new(node),
             time_of_day: self.time_of_day + self.now,
             random: self.counter,
-            damage,
+            corruption,
             proof,
         };
         self.running.insert(node, Node::start(file, log, start));

@@ -38,7 +38,7 @@ fn proven_start() -> Start {
         location: None,
         time_of_day: Duration::ZERO,
         random: 0,
-        damage: None,
+        corruption: None,
         proof: Some(Proof {
             node: NodeId(1),
             synced: id(0, 0),
@@ -241,8 +241,8 @@ fn leader_resigns_when_its_successor_has_all_records() {
     let acknowledge = |index| Body::Acknowledge { link: 1, index };
     connect(&mut node, 1, &LogTerms::default()).expect("it is a member");
     assert_eq!(node.append(1), Ok(id(1, 2)));
-    assert!(!node.hand_over(NodeId(4)), "it is no voter");
-    assert!(node.hand_over(NodeId(2)));
+    assert!(!node.transfer_leadership(NodeId(4)), "it is no voter");
+    assert!(node.transfer_leadership(NodeId(2)));
     assert_eq!(node.append(1), Err(NotLeader));
     assert_eq!(receive(&mut node, 1600, 2, 1, acknowledge(1)), []);
     // Meanwhile, the log has appended and sent another record.
@@ -251,7 +251,7 @@ fn leader_resigns_when_its_successor_has_all_records() {
         [(2, Body::TakeOver)]
     );
     assert_eq!(node.leader(), None);
-    let request = request(Ballot::HandOver, id(1, 2));
+    let request = request(Ballot::LeadershipTransfer, id(1, 2));
     assert_eq!(receive(&mut node, 1601, 2, 2, request).len(), 1);
 }
 
@@ -403,7 +403,7 @@ fn node_with_an_unreadable_log_keeps_its_members() {
     file.membership.apply(members(&[1]), id(1, 1));
     file.membership.apply(members(&[1, 2, 3]), id(1, 5));
     let start = Start {
-        damage: Some(Damage { last: None }),
+        corruption: Some(Corruption { last: None }),
         ..proven_start()
     };
     let mut node = Node::start(file.clone(), LogTerms::default(), start);

@@ -5,8 +5,8 @@ use core::time::Duration;
 use super::cluster::{A, B, C, Cluster, LONG, SOON};
 use super::{id, members, ms, proven_start};
 use crate::{
-    Damage, HEARTBEAT, History, LEASE, LogTerms, MemberFile, Node, NodeId, OldRecords, Stop, WAIT,
-    WaitReason, is_later_era,
+    Corruption, HEARTBEAT, History, LEASE, LogTerms, MemberFile, Node, NodeId, OldRecords, Stop,
+    WAIT, WaitReason, is_later_era,
 };
 
 #[test]
@@ -114,15 +114,15 @@ fn wait_does_not_end_while_the_newest_log_appears_for_moments() {
 }
 
 #[test]
-fn damaged_node_and_late_node_wait_for_the_third() {
+fn corrupt_node_and_late_node_wait_for_the_third() {
     for knows_its_end in [false, true] {
         let mut cluster = Cluster::new(&[A, B, C]);
         let (record, _) = cluster.commit_without_b();
         let last = knows_its_end.then_some(record);
-        cluster.start_with(A, Some(Damage { last }), None);
+        cluster.start_with(A, Some(Corruption { last }), None);
         cluster.start(B);
         assert_eq!(cluster.leader_after(LONG), None);
-        assert_eq!(cluster.reason(A), Some(WaitReason::Damaged));
+        assert_eq!(cluster.reason(A), Some(WaitReason::Corrupt));
         cluster.paused.clear();
         assert_eq!(cluster.leader_after(SOON), Some(C));
         assert!(cluster.has_record(B, record));
@@ -141,11 +141,11 @@ fn member_file_reveals_a_deleted_log_also_after_restarts() {
     }
     cluster.paused.clear();
     assert_eq!(cluster.leader_after(SOON), Some(C));
-    assert!(cluster.has_record(A, record) && cluster.node(A).damage().is_none());
+    assert!(cluster.has_record(A, record) && cluster.node(A).corruption().is_none());
 }
 
 #[test]
-fn damaged_majority_elects_only_a_node_with_its_records() {
+fn corrupt_majority_elects_only_a_node_with_its_records() {
     for (is_b_late, knows_its_end, leads) in [
         (false, true, true),
         (false, false, false),
@@ -156,11 +156,11 @@ fn damaged_majority_elects_only_a_node_with_its_records() {
             cluster.kill(B);
         }
         let record = cluster.commit(A);
-        let damage = Damage {
+        let corruption = Corruption {
             last: knows_its_end.then_some(record),
         };
-        cluster.start_with(A, Some(damage), None);
-        cluster.start_with(C, Some(damage), None);
+        cluster.start_with(A, Some(corruption), None);
+        cluster.start_with(C, Some(corruption), None);
         cluster.start(B);
         cluster.leader_after(SOON);
         assert_eq!(cluster.node(B).leader().is_some(), leads);
@@ -403,12 +403,12 @@ fn log_is_replaced_according_to_the_history_of_the_leader() {
         assert_eq!(node.begin_copy(&history), expected.is_some());
         assert_eq!(node.pending_copy(), expected);
         assert_eq!(node.stopped().is_some(), expected.is_none());
-        assert!(!node.is_proven() && node.damage().is_none());
+        assert!(!node.is_proven() && node.corruption().is_none());
     }
 }
 
 #[test]
-fn node_that_gives_up_records_which_the_cluster_may_need_is_damaged() {
+fn node_that_gives_up_records_which_the_cluster_may_need_is_corrupt() {
     let mut node = follower_in_term(1);
     let history = History {
         term: 1,
@@ -417,7 +417,7 @@ fn node_that_gives_up_records_which_the_cluster_may_need_is_damaged() {
     };
     assert!(node.begin_copy(&history));
     let last = Some(id(1, 7));
-    assert_eq!(node.damage(), Some(Damage { last }));
+    assert_eq!(node.corruption(), Some(Corruption { last }));
 }
 
 /// Returns a node with seven records from term 1, five of which it knows to be committed.

@@ -406,7 +406,7 @@ fn logged_messages_of_all_sizes_have_their_time_of_arrival_also_after_compaction
 }
 
 #[test]
-fn logged_message_is_damaged_at_any_other_place_also_after_a_compaction() {
+fn logged_message_is_corrupt_at_any_other_place_also_after_a_compaction() {
     let (at, command) = placed(&[logged(&[1], b"body")]).remove(0);
     for segment in 0..40 {
         for sectors in 0..40 {
@@ -434,7 +434,7 @@ fn each_bit_of_a_logged_message_is_checked() {
 }
 
 #[test]
-fn message_that_changes_before_the_log_writes_it_is_damaged() {
+fn message_that_changes_before_the_log_writes_it_is_corrupt() {
     let mut changed = logged(&[1], b"body");
     changed[20] ^= 1;
     for (at, command) in placed(&[changed, publish(&[1], b"no checksum")]) {

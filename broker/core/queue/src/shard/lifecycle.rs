@@ -115,7 +115,7 @@ impl Shard {
         self.head_timestamps.remove(&id);
         self.memory_use
             .replace(queue.memory_use, MemoryUse::default());
-        self.outrun.remove(&id);
+        self.lagging.remove(&id);
         self.deleted_counters[queue.settings.kind as usize].add(&queue.activity.counters());
         self.sending.remove(&id);
         if let Some(features) = &queue.features {

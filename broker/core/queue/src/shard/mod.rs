@@ -68,8 +68,8 @@ pub struct Shard {
     pub(super) dead_letter_counts: DeadLetterCounts,
     /// Scratch buffer for the settlements of the queue being visited. Empty between calls.
     settlements: SettlementLog,
-    /// See [`Self::outrun_queues`].
-    outrun: BTreeSet<QueueId>,
+    /// See [`Self::lagging_queues`].
+    lagging: BTreeSet<QueueId>,
     /// See [`Self::sending_queues`].
     sending: BTreeSet<QueueId>,
     /// Scratch buffer for the queues that the current publish batch touches. Empty between calls.
@@ -154,8 +154,8 @@ impl Shard {
     }
 
     /// Returns the queues whose consumers are fast but still falling behind. Apply flow control to their publishers.
-    pub fn outrun_queues(&self) -> &BTreeSet<QueueId> {
-        &self.outrun
+    pub fn lagging_queues(&self) -> &BTreeSet<QueueId> {
+        &self.lagging
     }
 
     /// Returns the queues that are sending dead letters, or due messages of a delayed exchange.
@@ -285,10 +285,10 @@ impl Shard {
         queue.count_memory(&mut self.memory_use);
         if ACTIVE {
             queue.record_activity(self.now_ms);
-            if queue.is_outrun() {
-                self.outrun.insert(id);
+            if queue.is_lagging() {
+                self.lagging.insert(id);
             } else {
-                self.outrun.remove(&id);
+                self.lagging.remove(&id);
             }
         } else {
             // `sample` normally frees these, but it only visits active queues.
@@ -335,7 +335,7 @@ impl Shard {
 
     /// Removes the corrupt messages in a log segment that are ready for delivery. Streams keep theirs, and their
     /// consumers skip them.
-    pub fn remove_damaged(
+    pub fn remove_corrupt(
         &mut self,
         segment: u32,
         bodies: &mut dyn BodyReader,

@@ -352,15 +352,15 @@ fn assigned_messages_can_be_claimed_when_they_are_sent() {
 }
 
 #[test]
-fn consumer_gets_the_assigned_message_behind_a_damaged_one() {
+fn consumer_gets_the_assigned_message_behind_a_corrupt_one() {
     for no_ack in [false, true] {
         let mut world = with_assigned(logged(), no_ack);
         // The alarm empties the cache, which has an intact copy.
         world.shard.set_memory_alarm(true);
-        world.log.damage("#1  ");
+        world.log.corrupt("#1  ");
         assert_eq!(world.read_numbers(1), [2]);
         world.settle(&[0, 2], Settlement::Ack);
-        assert_eq!((world.damaged, world.unacked()), (1, 0));
+        assert_eq!((world.corrupt, world.unacked()), (1, 0));
     }
 }
 

@@ -122,7 +122,7 @@ fn repeated_claim_of_an_idle_consumer_frees_the_messages_of_its_first_attempt() 
 }
 
 #[test]
-fn claim_with_the_token_0_does_not_damage_the_snapshot() {
+fn claim_with_the_token_0_does_not_corruption_the_snapshot() {
     let mut before = World::with(logged());
     before.claim(1, 0, &[]);
     before.publish_bodies(&["a"]);

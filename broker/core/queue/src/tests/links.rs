@@ -72,12 +72,12 @@ fn queue_applies_the_attributes_of_a_link_and_counts_its_body() {
 }
 
 #[test]
-fn link_to_a_damaged_message_delivers_nothing() {
+fn link_to_a_corrupt_message_delivers_nothing() {
     let (mut world, stored) = with_stored_message(logged());
     publish_link(&mut world, stored, no_attributes());
-    world.log.damage(BODY);
+    world.log.corrupt(BODY);
     assert!(world.drain_bodies().is_empty());
-    assert_eq!(world.damaged, 1);
+    assert_eq!(world.corrupt, 1);
 }
 
 fn shared_message() -> SharedMessage {
@@ -147,7 +147,7 @@ fn transient_link_shares_the_buffer_and_does_not_depend_on_the_log() {
     let mut world = World::with(logged());
     let message = shared_message();
     world.log.append(&entry_of_another_shard(&message));
-    world.log.damage(BODY);
+    world.log.corrupt(BODY);
     world.handle(link_to(&message, false));
     assert!(world.shard.snapshot().live().is_empty());
     assert_eq!(world.drain_bodies(), [BODY]);

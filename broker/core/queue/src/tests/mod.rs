@@ -6,7 +6,7 @@ mod claims;
 mod compaction;
 mod consumers;
 mod contents;
-mod damage;
+mod corruption;
 mod dead_letter_flush;
 mod dead_letters;
 mod deduplication;
@@ -217,7 +217,7 @@ pub(super) struct World {
     pub(super) deleted: Vec<(u64, Deleted)>,
     flushed: Vec<(u64, Flushed)>,
     /// Number of messages that were damaged in the log.
-    pub(super) damaged: usize,
+    pub(super) corrupt: usize,
 }
 
 impl World {
@@ -237,7 +237,7 @@ impl World {
             unused: vec![],
             deleted: vec![],
             flushed: vec![],
-            damaged: 0,
+            corrupt: 0,
         };
         world.tick(NOW);
         world.handle(create_queue(settings));
@@ -283,7 +283,7 @@ impl World {
         self.unused.append(&mut out.unused);
         self.deleted.append(&mut out.deleted);
         self.flushed.append(&mut out.flushed);
-        self.damaged += out.damaged.len();
+        self.corrupt += out.corrupt.len();
     }
 
     pub(super) fn subscribe(&mut self, key: ConsumerKey, no_ack: bool, prefetch_count: u32) {
@@ -390,7 +390,7 @@ impl World {
             unused: vec![],
             deleted: vec![],
             flushed: vec![],
-            damaged: 0,
+            corrupt: 0,
         }
     }
 

@@ -147,7 +147,7 @@ fn message_that_the_disk_has_lost_is_reported_and_skipped() {
     publish_transient(&mut world, &["a", "lost", "c"]);
     assert!(world.shard.page_out(0, &mut pager));
     assert_eq!(world.drain_bodies(), ["a", "c"]);
-    assert_eq!((world.damaged, pager.live_pages()), (1, 0));
+    assert_eq!((world.corrupt, pager.live_pages()), (1, 0));
 }
 
 #[test]

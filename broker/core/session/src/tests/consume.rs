@@ -315,11 +315,11 @@ fn slow_client_gets_no_more_than_the_delivery_credit() {
 }
 
 #[test]
-fn client_holds_few_messages_while_memory_is_scarce() {
+fn client_holds_few_messages_while_memory_is_low() {
     let mut broker = with_queue();
     let window = DELIVERY_CREDIT_MESSAGES as usize;
     (0..4 * window).for_each(|_| broker.publish(OTHER, "q", "x"));
-    broker.set_memory_scarce(ME);
+    broker.set_memory_low(ME);
     let mut held = broker.consume(ME, "q", "t").len();
     (0..4).for_each(|_| held += messages(&broker.received(ME)).len());
     assert_eq!(held, 2 * window);

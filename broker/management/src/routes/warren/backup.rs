@@ -96,7 +96,7 @@ pub(crate) fn check_demotion(route: &Route, handles: &ApiHandles) -> Result<(), 
     let is_permitted = route.method == Method::Get
         || route.path == DEMOTION_PATH
         || route.path.starts_with(super::session::PATH)
-        || route.path == members::HAND_OVER_PATH
+        || route.path == members::LEADERSHIP_TRANSFER_PATH
         || route.path.starts_with(members::PATH);
     if !handles.parameters.has_started_demoted() || is_permitted {
         return Ok(());

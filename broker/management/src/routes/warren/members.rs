@@ -5,7 +5,9 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use serde_json::json;
 use warren_cluster::{LocalNode, MemberReport, MemberRole};
-use warren_contract::members::{HAND_OVER_PATH, LIMIT_PATH, Member, MembersLimit, PATH, Role};
+use warren_contract::members::{
+    LEADERSHIP_TRANSFER_PATH, LIMIT_PATH, Member, MembersLimit, PATH, Role,
+};
 use warren_replication::NodeId;
 
 use crate::request::ApiRequest;
@@ -37,10 +39,10 @@ pub(crate) const ROUTES: &[Route] = &[
         Async(|request| Box::pin(limit(request))),
     ),
     put(
-        HAND_OVER_PATH,
+        LEADERSHIP_TRANSFER_PATH,
         Access::Administrator,
         "Transfer leadership to another node. All clients reconnect.",
-        Sync(hand_over),
+        Sync(transfer_leadership),
     ),
 ];
 
@@ -99,7 +101,7 @@ async fn limit(request: ApiRequest) -> ApiResult {
     }
 }
 
-fn hand_over(request: &ApiRequest) -> ApiResult {
+fn transfer_leadership(request: &ApiRequest) -> ApiResult {
     let leader = leader(request)?;
     let members = leader.members();
     if !members.iter().any(MemberReport::can_lead) {
@@ -112,7 +114,7 @@ fn hand_over(request: &ApiRequest) -> ApiResult {
             reason,
         ));
     }
-    leader.hand_over_request.notify_one();
+    leader.leadership_transfer_request.notify_one();
     Ok(ApiResponse::Done)
 }
 

@@ -14,7 +14,7 @@ use warren_contract::node;
 use warren_platform::random::random;
 use warren_platform::wall_clock::wall_clock_ms;
 use warren_replication::{
-    Damage, Event, LogTerms, Member, MemberFile, Output, Progress, Proof, SharedMember, Start,
+    Corruption, Event, LogTerms, Member, MemberFile, Output, Progress, Proof, SharedMember, Start,
     Timeouts, View,
 };
 use warren_resources::clock::boot_time::now;
@@ -49,13 +49,13 @@ struct Shared {
 }
 
 impl Consensus {
-    /// Starts consensus from the member file's contents and the log's terms. `settings` is the `[cluster]` section, and `damage`
+    /// Starts consensus from the member file's contents and the log's terms. `settings` is the `[cluster]` section, and `corruption`
     /// is set if the log failed to open.
     pub fn new(
         content: MemberFile,
         log: LogTerms,
         settings: Option<&ClusterConfig>,
-        damage: Option<Damage>,
+        corruption: Option<Corruption>,
     ) -> Self {
         let start = Start {
             now: now(),
@@ -65,7 +65,7 @@ impl Consensus {
             process: proof::process(),
             time_of_day: Duration::from_millis(wall_clock_ms()),
             random: random() as u64,
-            damage,
+            corruption,
             proof: proof::inherited(),
         };
         let member = Member::start(content, log, start, Timeouts::default());

@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, TryAcquireError, mpsc, oneshot};
 use warren_model::QueueId;
 use warren_queue::{Flushed, ShardInput};
 
-use crate::mailbox::outrun_queues::OutrunQueues;
+use crate::mailbox::lagging_queues::LaggingQueues;
 
 /// Bytes represented by one semaphore permit.
 const UNIT: usize = 1 << 10;
@@ -46,7 +46,7 @@ pub struct InboxSender {
     /// Size of the inbox in units.
     units: usize,
     /// The shard's queues that are applying backpressure to publishers.
-    pub outrun: Arc<OutrunQueues>,
+    pub lagging: Arc<LaggingQueues>,
 }
 
 /// The receiving end of an inbox.
@@ -54,8 +54,8 @@ pub struct InboxSender {
 pub struct Inbox {
     messages: mpsc::UnboundedReceiver<(usize, ShardMessage)>,
     space: Arc<Semaphore>,
-    /// See [`InboxSender::outrun`].
-    pub(crate) outrun: Arc<OutrunQueues>,
+    /// See [`InboxSender::lagging`].
+    pub(crate) lagging: Arc<LaggingQueues>,
     /// Reusable buffer for received messages.
     received: Vec<(usize, ShardMessage)>,
 }
@@ -65,18 +65,18 @@ pub fn inbox(bytes: usize) -> (InboxSender, Inbox) {
     let (sender, receiver) = mpsc::unbounded_channel();
     let units = bytes / UNIT;
     let space = Arc::new(Semaphore::new(units));
-    let outrun = Arc::new(OutrunQueues::default());
+    let lagging = Arc::new(LaggingQueues::default());
     (
         InboxSender {
             messages: sender,
             space: space.clone(),
             units,
-            outrun: Arc::clone(&outrun),
+            lagging: Arc::clone(&lagging),
         },
         Inbox {
             messages: receiver,
             space,
-            outrun,
+            lagging,
             received: Vec::new(),
         },
     )

@@ -5,7 +5,7 @@
 
 pub mod dead_letter_flush;
 pub mod inbox;
+pub(crate) mod lagging_queues;
 pub mod metadata;
-pub(crate) mod outrun_queues;
 pub mod signal;
 pub mod stopping;

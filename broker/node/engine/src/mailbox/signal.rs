@@ -47,7 +47,7 @@ pub enum ShardSignal {
     /// Send the activity of each queue since the last sample.
     Sample(oneshot::Sender<Vec<QueueSample>>),
     /// Remove the corrupt messages in this segment of the message log.
-    RemoveDamaged(u32),
+    RemoveCorrupt(u32),
     /// The message that this queue waits for is in the page cache.
     Loaded(QueueId),
     /// Memory is short. Page out transient messages beyond this number of bytes.

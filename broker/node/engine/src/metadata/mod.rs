@@ -586,7 +586,7 @@ impl MetadataTask {
             | ShardSignal::Sample(_)
             | ShardSignal::Loaded(_)
             | ShardSignal::PageOut(_)
-            | ShardSignal::RemoveDamaged(_) => {}
+            | ShardSignal::RemoveCorrupt(_) => {}
             ShardSignal::Summary(reply) => {
                 let raft = RaftReport {
                     committed: self.entries.committed(),

@@ -23,7 +23,7 @@ use warren_resources::alarms::disk::DiskMonitor;
 use warren_resources::alarms::memory_limit::process_memory_limit;
 use warren_session::limits::MESSAGE_BYTES_MAX;
 use warren_storage::{
-    Batch, Completion, DamagedPart, Disk, FileDisk, Kind, Log, LogEnd, LogError, LogWriter,
+    Batch, Completion, CorruptPart, Disk, FileDisk, Kind, Log, LogEnd, LogError, LogWriter,
     MAX_PAYLOAD_LEN, Options, Position, Record, RecordError, Recovered, Retention, Tag,
 };
 use warren_telemetry::metrics::Metrics;
@@ -57,7 +57,7 @@ pub trait LogReplay {
     /// The cluster membership as of record `id`.
     fn members(&mut self, _id: RecordId, _members: Members) {}
     /// Corrupt records that were skipped. `shard` is `None` if they could belong to any shard.
-    fn damaged(&mut self, _shard: Option<ShardId>, _at: Place, _bytes: &[u8]) {}
+    fn corrupt(&mut self, _shard: Option<ShardId>, _at: Place, _bytes: &[u8]) {}
 }
 
 /// The last two membership changes in a log. Both are kept because truncation may remove the newer one.
@@ -89,7 +89,7 @@ pub fn open(
     config: &Config,
     cluster_id: u128,
     accepts_loss: bool,
-    lost_parts: Vec<DamagedPart>,
+    lost_parts: Vec<CorruptPart>,
     replay: &mut impl LogReplay,
 ) -> anyhow::Result<OpenedLog> {
     let (disk, options, bounds) = volume(config, cluster_id)?;
@@ -233,11 +233,11 @@ fn recovered(
                 )
             })?;
             if tag.kind == Kind::Entry {
-                replay.damaged(Some(shard), place, &[]);
+                replay.corrupt(Some(shard), place, &[]);
             }
             Ok(())
         }
-        Recovered::Damaged {
+        Recovered::Corrupt {
             tag,
             position,
             stamp,
@@ -248,7 +248,7 @@ fn recovered(
             let is_entry = tag.is_none_or(|tag| tag.kind == Kind::Entry);
             if is_entry {
                 let shard = tag.map(|tag| ShardId(tag.shard));
-                replay.damaged(shard, location(position).stamped(stamp), &payload);
+                replay.corrupt(shard, location(position).stamped(stamp), &payload);
             }
             Ok(())
         }

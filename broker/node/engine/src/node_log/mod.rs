@@ -30,7 +30,7 @@ pub(crate) mod body_reader;
 pub mod checkpointer;
 pub mod compaction_schedule;
 pub mod compactor;
-pub mod damage_report;
+pub mod corruption_report;
 pub mod data_directory;
 pub(crate) mod loader;
 pub mod log;

@@ -21,7 +21,7 @@ pub struct RecoveredState {
     /// The messages of all queues.
     pub shards: BTreeMap<ShardId, Shard>,
     /// Number of corrupt log ranges that replay skipped.
-    pub damaged_parts: u64,
+    pub corrupt_parts: u64,
     /// Whether a topology change, such as a queue declaration, was lost.
     has_lost_changes: bool,
     /// Milliseconds by which [`Self::lead`] postpones the expiry of messages.
@@ -41,7 +41,7 @@ impl RecoveredState {
             shards: (1..=SHARDS.get())
                 .map(|id| (ShardId(id), Shard::new()))
                 .collect(),
-            damaged_parts: 0,
+            corrupt_parts: 0,
             has_lost_changes: false,
             expiry_pause_ms: 0,
         }
@@ -131,12 +131,12 @@ impl LogReplay for RecoveredState {
         Ok(())
     }
 
-    fn damaged(&mut self, shard: Option<ShardId>, place: Place, bytes: &[u8]) {
+    fn corrupt(&mut self, shard: Option<ShardId>, place: Place, bytes: &[u8]) {
         error!(
             at = ?place.at,
             "part of the message log is corrupt, and no other node has a copy; continuing without it"
         );
-        self.damaged_parts += 1;
+        self.corrupt_parts += 1;
         self.has_lost_changes |= shard.is_none_or(|shard| shard == ShardId::METADATA);
         for (id, state) in &mut self.shards {
             if shard.is_none_or(|shard| shard == *id) {

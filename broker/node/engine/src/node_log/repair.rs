@@ -15,7 +15,7 @@ use warren_platform::blocking;
 use warren_replication::{FoundRecords, OtherLogs, Repaired, repair_segment};
 use warren_storage::segment::file_name;
 use warren_storage::{
-    DamagedPart, FileDisk, LogError, LogReader, Position, ReadError, is_bad_sector,
+    CorruptPart, FileDisk, LogError, LogReader, Position, ReadError, is_bad_sector,
 };
 use warren_telemetry::problems::{ProblemKind, Problems};
 
@@ -59,7 +59,7 @@ pub trait OtherCopies: OtherLogs {
 pub struct OtherNodes(pub Arc<dyn OtherCopies + Send + Sync>);
 
 impl OtherLogs for OtherNodes {
-    fn records(&self, part: &DamagedPart) -> FoundRecords {
+    fn records(&self, part: &CorruptPart) -> FoundRecords {
         self.0.records(part)
     }
 

@@ -13,13 +13,13 @@ use parking_lot::Mutex;
 use warren_resources::throttling::lru_cache;
 use warren_session::Counts;
 
-use crate::limits::{LIGHT_BYTES_PER_SECOND, PUBLISHING_USERS};
+use crate::limits::{LOW_VOLUME_BYTES_PER_SECOND, PUBLISHING_USERS};
 
 /// Memory that a message takes in each queue it is routed to.
 const COPY_BYTES: u64 = 64;
 
 /// Burst that a low-volume publisher may send, in microseconds' worth of
-/// [`LIGHT_BYTES_PER_SECOND`].
+/// [`LOW_VOLUME_BYTES_PER_SECOND`].
 const BURST_MICROS: u64 = 4_000_000;
 
 /// Longest time that past publishes count against a user, in microseconds.
@@ -76,15 +76,15 @@ impl PublishVolume {
         let bytes = counts.received_bytes + counts.received_head_bytes + counts.routed * COPY_BYTES;
         let now = self.micros(now);
         let used_until = self.used_until.load(Ordering::Relaxed).max(now)
-            + bytes * 1_000_000 / LIGHT_BYTES_PER_SECOND;
+            + bytes * 1_000_000 / LOW_VOLUME_BYTES_PER_SECOND;
         // Not atomic: if two connections publish simultaneously, one update may be lost.
         self.used_until
             .store(used_until.min(now + MAX_DEBT_MICROS), Ordering::Relaxed);
     }
 
     /// Returns whether the user is a low-volume publisher, averaging at most
-    /// [`LIGHT_BYTES_PER_SECOND`].
-    pub fn is_light(&self, now: Instant) -> bool {
+    /// [`LOW_VOLUME_BYTES_PER_SECOND`].
+    pub fn is_low_volume(&self, now: Instant) -> bool {
         self.used_until.load(Ordering::Relaxed) <= self.micros(now) + BURST_MICROS
     }
 
@@ -116,7 +116,7 @@ mod tests {
         for second in 0..100 {
             let now = begin + Duration::from_secs(second);
             volume.add(&publishes(1_000, 16), now);
-            assert!(volume.is_light(now), "after {second} s");
+            assert!(volume.is_low_volume(now), "after {second} s");
         }
     }
 
@@ -129,7 +129,7 @@ mod tests {
             ..publishes(1_000, 0)
         };
         volume.add(&with_stack_traces, begin);
-        assert!(!volume.is_light(begin + Duration::from_secs(1)));
+        assert!(!volume.is_low_volume(begin + Duration::from_secs(1)));
     }
 
     #[test]
@@ -140,9 +140,9 @@ mod tests {
             .of_user("bob", begin)
             .add(&publishes(1_000, 60_000), begin);
         let later = begin + Duration::from_secs(60);
-        assert!(!volumes.of_user("bob", later).is_light(later));
-        assert!(volumes.of_user("carol", later).is_light(later));
+        assert!(!volumes.of_user("bob", later).is_low_volume(later));
+        assert!(volumes.of_user("carol", later).is_low_volume(later));
         let much_later = begin + Duration::from_secs(600);
-        assert!(volumes.of_user("bob", much_later).is_light(much_later));
+        assert!(volumes.of_user("bob", much_later).is_low_volume(much_later));
     }
 }

@@ -38,7 +38,7 @@ use crate::mailbox::signal::{
     Compaction, Contribution, RaftReport, ShardReport, ShardSignal, ShardState,
 };
 use crate::node_log::body_reader::LogBodyReader;
-use crate::node_log::damage_report::DamageReport;
+use crate::node_log::corruption_report::CorruptionReport;
 use crate::node_log::log::{NodeLog, location};
 use crate::overload::large_messages::Reservations;
 use crate::overload::vhost_quotas::VhostQuotas;
@@ -88,7 +88,7 @@ pub struct ShardTask {
     /// Snapshots whose content is not committed yet, oldest first.
     snapshots: VecDeque<(mpsc::UnboundedSender<Contribution>, Contribution)>,
     consensus: Consensus,
-    damage: DamageReport,
+    corruption: CorruptionReport,
     topology: Arc<ArcSwap<Topology>>,
     quotas: Arc<VhostQuotas>,
     paging: Arc<Paging>,
@@ -119,7 +119,7 @@ pub struct ShardHandles {
     pub downtime: Downtime,
     pub statistics: Arc<Statistics>,
     pub metrics: Metrics,
-    pub damage: DamageReport,
+    pub corruption: CorruptionReport,
     /// Counts the copies that queues of subscribers reject.
     pub quotas: Arc<VhostQuotas>,
     /// The setting `claim_timeout_ms`.
@@ -169,7 +169,7 @@ impl ShardTask {
             snapshot: 0,
             snapshots: VecDeque::new(),
             consensus: log.consensus.clone(),
-            damage: handles.damage.clone(),
+            corruption: handles.corruption.clone(),
             topology: handles.topology.clone(),
             quotas: handles.quotas.clone(),
             paging,
@@ -204,7 +204,7 @@ impl ShardTask {
                 () = self.timer.wait_until(wake_at) => self.tick(&mut output),
             }
             self.send_output(&mut output);
-            self.inputs.outrun.set(self.shard.outrun_queues());
+            self.inputs.lagging.set(self.shard.lagging_queues());
             if let Err(error) = self.propose() {
                 return stop(self.id, &error);
             }
@@ -363,9 +363,9 @@ impl ShardTask {
                 self.paging.page_out(&mut self.shard, allowance);
             }
             ShardSignal::Writable => self.entries.retry()?,
-            ShardSignal::RemoveDamaged(segment) => {
+            ShardSignal::RemoveCorrupt(segment) => {
                 self.tick(output);
-                self.shard.remove_damaged(segment, &mut self.bodies, output);
+                self.shard.remove_corrupt(segment, &mut self.bodies, output);
             }
             ShardSignal::Loaded(queue) => {
                 self.tick(output);
@@ -495,8 +495,8 @@ impl ShardTask {
         if !output.deleted.is_empty() {
             self.bodies.forget_reads();
         }
-        for queue in output.damaged.drain(..) {
-            self.damage.add(queue);
+        for queue in output.corrupt.drain(..) {
+            self.corruption.add(queue);
         }
         for (request, deleted) in output.deleted.drain(..) {
             self.deletions.answer(request, deleted);

@@ -55,7 +55,7 @@ impl AlarmSet {
     }
 
     /// Returns whether low-volume publishers are exempt from the active alarms.
-    pub fn spares_light_users(&self) -> bool {
+    pub fn spares_low_volume_users(&self) -> bool {
         self.disk.is_none() && !self.is_hard_stop() && !self.is_committed
     }
 

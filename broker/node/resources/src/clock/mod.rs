@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_offset_is_ignored() {
+    fn corrupt_offset_is_ignored() {
         let directory = tempfile::tempdir().expect("a data directory");
         let file = directory.path().join(OFFSET_FILE);
         for text in ["", "86400000", "86400000 -6400000"] {

@@ -79,9 +79,9 @@ impl ConnectionAccounting {
     }
 
     /// Returns whether the user is a low-volume publisher.
-    pub(super) fn is_light_user(&self) -> bool {
+    pub(super) fn is_low_volume_user(&self) -> bool {
         let volume = self.publish_volume.as_ref();
-        volume.is_some_and(|volume| volume.is_light(Instant::now()))
+        volume.is_some_and(|volume| volume.is_low_volume(Instant::now()))
     }
 
     /// Ready once this connection has been evicted from its pre-login slot.
@@ -129,7 +129,7 @@ impl ConnectionAccounting {
             .usage(Class::Publishes)
             .is_exceeded()
             && self.publish_volume.is_some()
-            && !self.is_light_user()
+            && !self.is_low_volume_user()
     }
 
     /// Returns the maximum size of one read. The few clients in the middle of a large message always

@@ -57,7 +57,7 @@ use crate::AmqpServer;
 use crate::limits::{PARTIAL_FRAME_PAUSE, PARTIAL_SLACK_BYTES};
 use crate::listener::HandshakeGuard;
 use accounting::ConnectionAccounting;
-use publisher_pause::{OutrunMessages, OutrunQueue};
+use publisher_pause::{LaggingMessages, LaggingQueue};
 pub use read_gate::HoldReason;
 use read_gate::Pause;
 use read_turn::ReadTurn;
@@ -148,8 +148,8 @@ struct Connection<S> {
     /// The most recent timed pause, which may have expired.
     pause: Option<Pause>,
     /// The queue whose lagging consumers are applying backpressure to this connection.
-    outrun: Option<OutrunQueue>,
-    outrun_messages: OutrunMessages,
+    lagging: Option<LaggingQueue>,
+    lagging_messages: LaggingMessages,
     unacked: UnackedMemory,
     /// Whether returned messages were added to the output since its memory was last checked.
     has_returns: bool,
@@ -249,8 +249,8 @@ impl<S: ClientStream> Connection<S> {
             held: false,
             read_turn: ReadTurn::default(),
             pause: None,
-            outrun: None,
-            outrun_messages: OutrunMessages::default(),
+            lagging: None,
+            lagging_messages: LaggingMessages::default(),
             unacked: UnackedMemory::default(),
             has_returns: false,
             check_at: None,
@@ -354,7 +354,7 @@ impl<S: ClientStream> Connection<S> {
                 self.facts.meter.received(len);
                 self.read_turn.record_read(len);
                 // A read can happen before the pause's timer fires.
-                self.outrun = None;
+                self.lagging = None;
                 if self.has_alarm() {
                     // The user may no longer count as a low-volume publisher.
                     self.apply_alarms();

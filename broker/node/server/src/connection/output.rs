@@ -13,7 +13,7 @@ use warren_platform::limits::{CLOSE_TIMEOUT, SEND_TIMEOUT};
 use warren_session::{Misrouted, Notice, Session};
 use warren_telemetry::audit_log::{self, Object};
 
-use super::publisher_pause::OutrunQueue;
+use super::publisher_pause::LaggingQueue;
 use super::{Connection, HoldReason};
 use crate::limits::INPUT_MEMORY_PAUSE;
 
@@ -99,7 +99,7 @@ impl<S: ClientStream> Connection<S> {
             output,
             partial,
             session,
-            outrun_messages,
+            lagging_messages,
             ..
         } = self;
         // Don't pause a connection that consumes, since that would also hold up its
@@ -114,14 +114,14 @@ impl<S: ClientStream> Connection<S> {
             Some(account) if bytes > 0 => Some(account.charge(Class::Publishes, bytes as u64)),
             _ => None,
         };
-        let mut outrun = None;
+        let mut lagging = None;
         while let Some((shard, inputs)) = output.next_shard_inputs() {
             if let Some(sender) = server.shards.get(usize::from(shard.0)) {
                 if may_wait
-                    && let Some((queue, messages)) = sender.outrun.find(&inputs)
-                    && outrun_messages.add(messages)
+                    && let Some((queue, messages)) = sender.lagging.find(&inputs)
+                    && lagging_messages.add(messages)
                 {
-                    outrun = Some(OutrunQueue::new(shard, queue));
+                    lagging = Some(LaggingQueue::new(shard, queue));
                 }
                 // Sending fails only when the node stops.
                 let mut send = pin!(sender.send(ShardMessage::Inputs(inputs)));
@@ -132,8 +132,8 @@ impl<S: ClientStream> Connection<S> {
             }
         }
         drop(in_transit);
-        if outrun.is_some() {
-            self.outrun = outrun;
+        if lagging.is_some() {
+            self.lagging = lagging;
             self.wait_for_consumers();
         }
     }

@@ -6,35 +6,35 @@ use warren_net::client_stream::ClientStream;
 use warren_session::{ConnectionState, SessionStatistics};
 
 use super::{Connection, HoldReason};
-use crate::limits::{OUTRUN_MESSAGES, OUTRUN_PAUSE, OUTRUN_TIME};
+use crate::limits::{LAGGING_MESSAGES, LAGGING_PAUSE, LAGGING_TIME};
 
 /// A queue whose consumers are lagging behind this publisher.
-pub(super) struct OutrunQueue {
+pub(super) struct LaggingQueue {
     shard: ShardId,
     queue: QueueId,
     /// When reading resumes, even if the consumers haven't caught up.
     until: Instant,
 }
 
-impl OutrunQueue {
+impl LaggingQueue {
     pub(super) fn new(shard: ShardId, queue: QueueId) -> Self {
         Self {
             shard,
             queue,
-            until: Instant::now() + OUTRUN_TIME,
+            until: Instant::now() + LAGGING_TIME,
         }
     }
 }
 
 /// Messages sent to queues with lagging consumers since the publisher was last paused.
 #[derive(Debug, Default)]
-pub(super) struct OutrunMessages(u32);
+pub(super) struct LaggingMessages(u32);
 
-impl OutrunMessages {
+impl LaggingMessages {
     /// Counts `messages`, and returns whether the publisher must now pause.
     pub(super) fn add(&mut self, messages: u32) -> bool {
         self.0 = self.0.saturating_add(messages);
-        let waits = self.0 >= OUTRUN_MESSAGES;
+        let waits = self.0 >= LAGGING_MESSAGES;
         if waits {
             self.0 = 0;
         }
@@ -46,19 +46,19 @@ impl<S: ClientStream> Connection<S> {
     /// Pauses the connection while consumers are behind.
     pub(super) fn wait_for_consumers(&mut self) {
         let shards = &self.server.shards;
-        self.outrun = self.outrun.take().filter(|outrun| {
-            let inbox = shards.get(usize::from(outrun.shard.0));
-            outrun.until > Instant::now()
-                && inbox.is_some_and(|inbox| inbox.outrun.contains(outrun.queue))
+        self.lagging = self.lagging.take().filter(|lagging| {
+            let inbox = shards.get(usize::from(lagging.shard.0));
+            lagging.until > Instant::now()
+                && inbox.is_some_and(|inbox| inbox.lagging.contains(lagging.queue))
         });
-        if self.outrun.is_some() {
-            self.pause(HoldReason::ConsumersBehind, OUTRUN_PAUSE);
+        if self.lagging.is_some() {
+            self.pause(HoldReason::ConsumersBehind, LAGGING_PAUSE);
         }
     }
 
     pub(super) fn statistics(&self) -> SessionStatistics {
         let mut statistics = self.session.statistics();
-        if self.outrun.is_some() && statistics.state == ConnectionState::Running {
+        if self.lagging.is_some() && statistics.state == ConnectionState::Running {
             statistics.state = ConnectionState::Flow;
         }
         statistics
@@ -71,7 +71,7 @@ mod tests {
 
     #[test]
     fn publisher_waits_after_each_hundred_messages() {
-        let mut messages = OutrunMessages::default();
+        let mut messages = LaggingMessages::default();
         let waits: Vec<u32> = (1..=250).filter(|_| messages.add(1)).collect();
         assert_eq!(waits, [100, 200]);
     }

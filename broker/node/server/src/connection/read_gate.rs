@@ -173,7 +173,7 @@ impl<S: ClientStream> Connection<S> {
         if alarms.is_hard_stop() && is_publisher {
             self.session.block(&mut self.output);
         }
-        self.session.set_memory_scarce(alarms.is_hard_stop());
+        self.session.set_memory_low(alarms.is_hard_stop());
         self.return_delivery_credit();
     }
 
@@ -189,7 +189,8 @@ impl<S: ClientStream> Connection<S> {
     fn is_exempt_from_alarms(&self) -> bool {
         // A transfer checks the alarms before each batch. If it were blocked, it couldn't acknowledge the messages it has moved.
         self.facts.is_mover
-            || (self.alarms.borrow().spares_light_users() && self.accounting.is_light_user())
+            || (self.alarms.borrow().spares_low_volume_users()
+                && self.accounting.is_low_volume_user())
     }
 
     fn blocked_reason(&self) -> HoldReason {

@@ -38,7 +38,7 @@ pub(super) struct LogMetrics {
     pub(super) read_ahead_bytes: IntCounter,
     size_bytes: IntGauge,
     segments: IntGauge,
-    pub(super) damaged_messages: IntCounter,
+    pub(super) corrupt_messages: IntCounter,
     pub(super) lost_parts: IntCounter,
 }
 
@@ -116,7 +116,7 @@ impl LogMetrics {
                 "warren_log_segments",
                 "Number of message log segments",
             )?,
-            damaged_messages: counter(
+            corrupt_messages: counter(
                 registry,
                 "warren_log_damaged_messages_total",
                 "Messages removed from queues because they were corrupt on disk",

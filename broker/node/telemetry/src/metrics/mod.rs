@@ -298,8 +298,8 @@ impl Metrics {
     }
 
     /// Counts a message that was corrupt on disk.
-    pub fn message_damaged(&self) {
-        self.log.damaged_messages.inc();
+    pub fn message_corrupt(&self) {
+        self.log.corrupt_messages.inc();
     }
 
     /// Counts corrupt parts of the message log that were skipped at startup.
@@ -309,7 +309,7 @@ impl Metrics {
 
     /// Returns how many unreadable log parts and corrupt messages this process has dropped.
     pub fn disk_losses(&self) -> u64 {
-        self.log.lost_parts.get() + self.log.damaged_messages.get()
+        self.log.lost_parts.get() + self.log.corrupt_messages.get()
     }
 
     /// Counts a message that was not in the page cache.

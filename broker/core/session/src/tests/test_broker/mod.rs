@@ -424,8 +424,8 @@ impl TestBroker {
         self.run();
     }
 
-    pub(super) fn set_memory_scarce(&mut self, client: usize) {
-        self.clients[client].session.set_memory_scarce(true);
+    pub(super) fn set_memory_low(&mut self, client: usize) {
+        self.clients[client].session.set_memory_low(true);
     }
 
     /// Starts a resource alarm on all connections, or ends it.

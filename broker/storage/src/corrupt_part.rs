@@ -9,7 +9,7 @@ use crate::segment::{LogPoint, file_name};
 
 /// A contiguous range of corrupt records in one segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DamagedPart {
+pub struct CorruptPart {
     /// The segment's sequence number.
     pub segment: u32,
     /// The segment's epoch, which identifies the same segment on other nodes.
@@ -30,7 +30,7 @@ pub struct DamagedPart {
     pub later_segment: Option<(u32, RecordId)>,
 }
 
-impl DamagedPart {
+impl CorruptPart {
     /// Length in bytes.
     #[expect(
         clippy::len_without_is_empty,
@@ -52,7 +52,7 @@ impl DamagedPart {
     }
 }
 
-impl fmt::Display for DamagedPart {
+impl fmt::Display for CorruptPart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let file = file_name(self.segment);
         write!(f, "bytes {} to {} of {file}", self.start, self.end)

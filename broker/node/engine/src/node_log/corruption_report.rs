@@ -16,7 +16,7 @@ const QUEUES_MAX: usize = 20;
 
 /// Tracks the messages lost since the process started. Clones share their state.
 #[derive(Clone)]
-pub struct DamageReport {
+pub struct CorruptionReport {
     topology: Arc<ArcSwap<Topology>>,
     metrics: Metrics,
     lost: Arc<Mutex<LostMessages>>,
@@ -30,7 +30,7 @@ struct LostMessages {
     parts: u64,
 }
 
-impl DamageReport {
+impl CorruptionReport {
     pub fn new(topology: Arc<ArcSwap<Topology>>, metrics: Metrics) -> Self {
         Self {
             topology,
@@ -54,10 +54,10 @@ impl DamageReport {
         if lost.queues.len() < QUEUES_MAX || lost.queues.contains_key(&queue) {
             *lost.queues.entry(queue).or_default() += 1;
         }
-        self.metrics.message_damaged();
+        self.metrics.message_corrupt();
         self.metrics
             .problems
-            .set(ProblemKind::MessagesDamaged, lost.description());
+            .set(ProblemKind::MessagesCorrupt, lost.description());
     }
 
     /// Reports unreadable log ranges that were skipped at startup.
@@ -70,7 +70,7 @@ impl DamageReport {
         self.metrics.log_parts_lost(parts);
         self.metrics
             .problems
-            .set(ProblemKind::MessagesDamaged, lost.description());
+            .set(ProblemKind::MessagesCorrupt, lost.description());
     }
 }
 

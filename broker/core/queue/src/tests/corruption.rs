@@ -5,27 +5,27 @@ use warren_model::Location;
 use super::*;
 
 /// A queue with the messages "a", "b" and "c" after a restart. The second one is damaged.
-fn damaged_queue(settings: QueueSettings) -> World {
+fn corrupt_queue(settings: QueueSettings) -> World {
     let mut world = World::with(settings);
     world.publish_bodies(&["aaaa", "bbbb", "cccc"]);
-    world.log.damage("bbbb");
+    world.log.corrupt("bbbb");
     world.restored()
 }
 
 /// Checks that the damaged message is reported once, and that a restart does not bring it back.
 fn assert_removed(mut world: World) {
     world.commit();
-    assert_eq!(world.damaged, 1);
+    assert_eq!(world.corrupt, 1);
     for mut world in world.after_restarts() {
         assert_eq!(world.get_one(), None);
-        assert_eq!(world.damaged, 0);
+        assert_eq!(world.corrupt, 0);
     }
 }
 
 #[test]
-fn consumers_get_the_messages_around_a_damaged_one() {
+fn consumers_get_the_messages_around_a_corrupt_one() {
     for no_ack in [true, false] {
-        let mut world = damaged_queue(logged());
+        let mut world = corrupt_queue(logged());
         world.subscribe(consumer(1), no_ack, 2);
         let bodies: Vec<String> = world
             .take_deliveries()
@@ -45,9 +45,9 @@ fn consumers_get_the_messages_around_a_damaged_one() {
 }
 
 #[test]
-fn basic_get_returns_the_message_behind_a_damaged_one() {
+fn basic_get_returns_the_message_behind_a_corrupt_one() {
     for settings in [logged(), quorum()] {
-        let mut world = damaged_queue(settings);
+        let mut world = corrupt_queue(settings);
         for body in ["aaaa", "cccc"] {
             let (got, _, position) = world.get_one().expect("a message");
             assert_eq!(got, body);
@@ -60,13 +60,13 @@ fn basic_get_returns_the_message_behind_a_damaged_one() {
 }
 
 #[test]
-fn damaged_message_is_not_dead_lettered() {
+fn corrupt_message_is_not_dead_lettered() {
     let settings = QueueSettings {
         message_ttl: Some(1_000),
         dead_lettering: DeadLettering::AtLeastOnce,
         ..logged()
     };
-    let mut world = damaged_queue(settings);
+    let mut world = corrupt_queue(settings);
     world.tick(NOW + 2_000);
     let dead_letters = world.take_dead_letters();
     let bodies: Vec<_> = dead_letters.iter().map(|(_, body, _)| body).collect();
@@ -78,12 +78,12 @@ fn damaged_message_is_not_dead_lettered() {
 }
 
 #[test]
-fn readers_of_a_stream_skip_a_damaged_message() {
+fn readers_of_a_stream_skip_a_corrupt_message() {
     let stream = QueueSettings {
         kind: QueueKind::Stream,
         ..logged()
     };
-    let mut world = damaged_queue(stream);
+    let mut world = corrupt_queue(stream);
     let subscription = Subscription {
         stream: Some(StreamSubscription {
             from: StreamOffset::First,
@@ -100,7 +100,7 @@ fn readers_of_a_stream_skip_a_damaged_message() {
     let delivered = world.take_deliveries();
     let bodies: Vec<_> = delivered.iter().map(|(_, body, _)| body).collect();
     assert_eq!(bodies, ["aaaa", "cccc"]);
-    assert_eq!(world.damaged, 1);
+    assert_eq!(world.corrupt, 1);
 }
 
 fn delivered_bodies(world: &mut World) -> Vec<String> {
@@ -108,11 +108,11 @@ fn delivered_bodies(world: &mut World) -> Vec<String> {
     deliveries.map(|(_, body, _)| body).collect()
 }
 
-/// Restores the message that [`damaged_queue`] has changed, and lets time pass.
+/// Restores the message that [`corrupt_queue`] has changed, and lets time pass.
 fn repair(world: &mut World) {
-    world.log.damage("cbbb");
+    world.log.corrupt("cbbb");
     world.tick(NOW + 60_000);
-    assert_eq!(world.damaged, 0);
+    assert_eq!(world.corrupt, 0);
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn queues_and_streams_wait_for_a_message_that_another_node_may_have() {
         (QueueKind::Quorum, false),
         (QueueKind::Stream, false),
     ] {
-        let mut world = damaged_queue(QueueSettings { kind, ..logged() });
+        let mut world = corrupt_queue(QueueSettings { kind, ..logged() });
         world.log.awaits_repair = true;
         let from_first = StreamSubscription {
             from: StreamOffset::First,
@@ -152,7 +152,7 @@ fn dead_letter_waits_for_its_repair() {
         dead_lettering: DeadLettering::AtLeastOnce,
         ..logged()
     };
-    let mut world = damaged_queue(settings);
+    let mut world = corrupt_queue(settings);
     world.log.awaits_repair = true;
     world.tick(NOW + 2_000);
     assert_eq!(world.take_dead_letters().len(), 2);
@@ -163,15 +163,15 @@ fn dead_letter_waits_for_its_repair() {
 }
 
 #[test]
-fn damaged_messages_are_removed_before_their_delivery() {
-    let mut world = damaged_queue(logged());
+fn corrupt_messages_are_removed_before_their_delivery() {
+    let mut world = corrupt_queue(logged());
     let segment = world.log.len() as u32 - 1;
     let mut out = ShardOutput::default();
     world
         .shard
-        .remove_damaged(segment, &mut world.log, &mut out);
+        .remove_corrupt(segment, &mut world.log, &mut out);
     world.collect(out);
-    assert_eq!((world.damaged, world.ready()), (1, 2));
+    assert_eq!((world.corrupt, world.ready()), (1, 2));
     assert_eq!(world.get_one().map(|got| got.0), Some("aaaa".into()));
     world.settle(&[0], Settlement::Ack);
     assert_eq!(world.get_one().map(|got| got.0), Some("cccc".into()));
@@ -180,8 +180,8 @@ fn damaged_messages_are_removed_before_their_delivery() {
 }
 
 #[test]
-fn peek_skips_a_damaged_message() {
-    let mut world = damaged_queue(logged());
+fn peek_skips_a_corrupt_message() {
+    let mut world = corrupt_queue(logged());
     let range = PeekRange {
         skip: 0,
         count: 10,
@@ -221,7 +221,7 @@ fn replayed_without(world: &World, lost: usize) -> World {
 }
 
 #[test]
-fn damaged_entry_costs_only_its_damaged_message() {
+fn corrupt_entry_costs_only_its_corrupt_message() {
     let mut world = World::with(logged());
     let created = world.log.len();
     world.publish_bodies(&["aaaa", "bbbb", "cccc"]);
@@ -232,13 +232,13 @@ fn damaged_entry_costs_only_its_damaged_message() {
     world.commit();
 
     let mut after = replayed(&world, |number, entry| {
-        let is_damaged = number == created;
-        if is_damaged {
+        let is_corrupt = number == created;
+        if is_corrupt {
             let at = entry.windows(4).position(|bytes| bytes == b"bbbb");
             // The lengths of the message are lost, too.
             entry[at.expect("the message") - 15..][..17].fill(0xa5);
         }
-        is_damaged
+        is_corrupt
     });
     let bodies = ["aaaa", "cccc", "dddd", "eeee"];
     assert_eq!(after.drain(), bodies.map(|body| (body.into(), true)));
@@ -257,8 +257,8 @@ fn settlements_after_a_restart_do_not_remove_other_messages() {
     assert_eq!(after.get_one().map(|got| got.0), Some("aaaa".into()));
     after.settle(&[0], Settlement::Ack);
     after.commit();
-    let mut damaged = replayed_without(&after, lost);
-    assert_eq!(damaged.drain_bodies(), ["bbbb", "cccc"]);
+    let mut corrupt = replayed_without(&after, lost);
+    assert_eq!(corrupt.drain_bodies(), ["bbbb", "cccc"]);
 }
 
 /// Returns the locations of all logged messages, in log order.
@@ -278,11 +278,11 @@ fn misdirected_queue(settings: QueueSettings) -> World {
 }
 
 #[test]
-fn other_message_at_the_place_of_a_message_is_damage() {
+fn other_message_at_the_place_of_a_message_is_corruption() {
     for settings in [logged(), quorum()] {
         let mut world = misdirected_queue(settings);
         assert_eq!(world.drain_bodies(), ["aaaa", "cccc"]);
-        assert_eq!(world.damaged, 1);
+        assert_eq!(world.corrupt, 1);
     }
 }
 
@@ -294,11 +294,11 @@ fn compaction_does_not_make_a_misdirected_message_valid() {
     assert_eq!(world.shard.apply_compaction(at, &payload), Ok(()));
     assert!(locations(&world).iter().all(|to| to.segment == at.segment));
     assert_eq!(world.drain_bodies(), ["aaaa", "cccc"]);
-    assert_eq!(world.damaged, 1);
+    assert_eq!(world.corrupt, 1);
 }
 
 #[test]
-fn replay_of_a_damaged_entry_skips_a_misdirected_message() {
+fn replay_of_a_corrupt_entry_skips_a_misdirected_message() {
     let world = misdirected_queue(logged());
     let last = world.log.len() - 1;
     let mut after = replayed(&world, |number, _| number == last);
@@ -307,7 +307,7 @@ fn replay_of_a_damaged_entry_skips_a_misdirected_message() {
 }
 
 #[test]
-fn messages_of_a_damaged_entry_keep_their_expiry_times() {
+fn messages_of_a_corrupt_entry_keep_their_expiry_times() {
     let mut world = World::with(logged());
     world.publish_with(&[("aaaa", with_expiration(100))]);
     let last = world.log.len() - 1;

@@ -18,7 +18,7 @@ const MESSAGES: u64 = 300;
 
 /// Damage to the last segment of a log.
 #[derive(Debug, Clone, Copy)]
-enum Damage {
+enum Corruption {
     /// The file lacks its second half.
     Truncated,
     /// Both copies of the header are zeros.
@@ -149,55 +149,59 @@ impl ClusterWithQueue {
 #[test]
 fn node_without_the_end_of_its_log_loses_no_message() -> Result<()> {
     let mut setup = ClusterWithQueue::start()?;
-    for damage in [Damage::Truncated, Damage::NoHeader, Damage::Missing] {
+    for corruption in [
+        Corruption::Truncated,
+        Corruption::NoHeader,
+        Corruption::Missing,
+    ] {
         setup.publish()?;
         setup.cluster.wait_until_complete()?;
         let leader = setup.cluster.leader()?;
         let followers = setup.cluster.followers()?;
-        let [damaged, old] = followers[..] else {
+        let [corrupt, old] = followers[..] else {
             anyhow::bail!("{followers:?} follow");
         };
         setup.stop(&[old])?;
         setup.publish()?;
-        setup.stop(&[damaged, leader])?;
+        setup.stop(&[corrupt, leader])?;
 
-        let segment = setup.last_segment(damaged)?;
+        let segment = setup.last_segment(corrupt)?;
         let file = File::options().write(true).open(&segment)?;
-        match damage {
-            Damage::Truncated => file.set_len(file.metadata()?.len() / 2)?,
-            Damage::NoHeader => file.write_all_at(&[0; 8192], 0)?,
-            Damage::Missing => fs::remove_file(segment)?,
+        match corruption {
+            Corruption::Truncated => file.set_len(file.metadata()?.len() / 2)?,
+            Corruption::NoHeader => file.write_all_at(&[0; 8192], 0)?,
+            Corruption::Missing => fs::remove_file(segment)?,
         }
-        for node in [damaged, old, leader] {
+        for node in [corrupt, old, leader] {
             setup.cluster.start_node(node)?;
         }
-        setup.check(&format!("{damage:?}"))?;
+        setup.check(&format!("{corruption:?}"))?;
     }
     Ok(())
 }
 
 /// Without this file, the node cannot know whether its log has lost its end.
 #[test]
-fn node_without_its_synced_end_counts_as_damaged_until_it_is_proven() -> Result<()> {
+fn node_without_its_synced_end_counts_as_corrupt_until_it_is_proven() -> Result<()> {
     let mut setup = ClusterWithQueue::start()?;
     setup.publish()?;
     setup.cluster.wait_until_complete()?;
     setup.stop(&[0, 1, 2])?;
     let directory = setup.cluster.directory(0).path().to_owned();
-    let is_damaged = || {
+    let is_corrupt = || {
         let (_, content) = Slots::read(&fs::read(directory.join("members"))?)?;
-        anyhow::Ok(content.damage.is_some())
+        anyhow::Ok(content.corruption.is_some())
     };
-    ensure!(!is_damaged()?, "the node is damaged before the fault");
+    ensure!(!is_corrupt()?, "the node is damaged before the fault");
     let synced_end = directory.join("log/synced-end");
     fs::remove_file(&synced_end)?;
     setup.cluster.start_node(0)?;
     wait_until(HANG, || Ok(synced_end.exists()))?;
-    ensure!(is_damaged()?, "the node has not saved its damage");
+    ensure!(is_corrupt()?, "the node has not saved its damage");
     setup.cluster.start_node(1)?;
     setup.cluster.start_node(2)?;
     setup.check("no synced end")?;
-    wait_until(HANG, || Ok(!is_damaged()?))
+    wait_until(HANG, || Ok(!is_corrupt()?))
 }
 
 #[test]
@@ -220,7 +224,7 @@ fn segment_of_another_cluster_is_replaced() -> Result<()> {
 
 /// No node has an intact log, and one of them does not notice it at its start.
 #[test]
-fn nodes_with_different_damage_repair_each_other() -> Result<()> {
+fn nodes_with_different_corruption_repair_each_other() -> Result<()> {
     let mut setup = ClusterWithQueue::start()?;
     // A node does not read the records before its checkpoint.
     while !setup
@@ -366,7 +370,7 @@ fn one_intact_checkpoint_is_sufficient() -> Result<()> {
 }
 
 #[test]
-fn only_the_queue_of_a_damaged_message_waits_for_the_node_that_has_it() -> Result<()> {
+fn only_the_queue_of_a_corrupt_message_waits_for_the_node_that_has_it() -> Result<()> {
     let mut setup = ClusterWithQueue::start()?;
     // A node reads the messages before its checkpoint only for their delivery.
     let checkpoint = |setup: &ClusterWithQueue, node| {
@@ -512,7 +516,7 @@ fn node_that_has_lost_its_id_repairs_the_only_other_copy() -> Result<()> {
 }
 
 #[test]
-fn new_node_is_not_ready_with_a_damaged_copy() -> Result<()> {
+fn new_node_is_not_ready_with_a_corrupt_copy() -> Result<()> {
     let mut cluster = Cluster::start_with_network(3, CONFIG, "")?;
     let leader = cluster.leader()?;
     let mut client = Connection::with_channel(cluster.node(leader)?.address)?;

@@ -8,15 +8,15 @@ use parking_lot::Mutex;
 use warren_model::QueueId;
 use warren_queue::ShardInput;
 
-/// A shard's most recent [`outrun_queues`](warren_queue::Shard::outrun_queues).
+/// A shard's most recent [`lagging_queues`](warren_queue::Shard::lagging_queues).
 #[derive(Debug, Default)]
-pub struct OutrunQueues {
+pub struct LaggingQueues {
     queues: Mutex<BTreeSet<QueueId>>,
     /// False if `queues` is empty, which is the usual case.
     exist: AtomicBool,
 }
 
-impl OutrunQueues {
+impl LaggingQueues {
     pub(crate) fn set(&self, queues: &BTreeSet<QueueId>) {
         if queues.is_empty() && !self.exist() {
             return;
@@ -86,25 +86,25 @@ mod tests {
 
     #[test]
     fn slow_subscriber_does_not_slow_the_publisher() {
-        let outrun = OutrunQueues::default();
-        outrun.set(&[QueueId(1)].into());
+        let lagging = LaggingQueues::default();
+        lagging.set(&[QueueId(1)].into());
         let mut input = publish_to(1);
         if let ShardInput::Publish(batch) = &mut input {
             batch.copies.push(QueueId(1));
         }
-        assert_eq!(outrun.find(&[input]), None);
+        assert_eq!(lagging.find(&[input]), None);
     }
 
     #[test]
     fn publisher_finds_the_queue_that_it_outruns() {
-        let outrun = OutrunQueues::default();
-        assert_eq!(outrun.find(&[publish_to(1)]), None);
-        outrun.set(&[QueueId(1)].into());
-        let found = outrun.find(&[publish_to(2), publish_to(1)]);
+        let lagging = LaggingQueues::default();
+        assert_eq!(lagging.find(&[publish_to(1)]), None);
+        lagging.set(&[QueueId(1)].into());
+        let found = lagging.find(&[publish_to(2), publish_to(1)]);
         assert_eq!(found, Some((QueueId(1), 1)));
-        assert_eq!(outrun.find(&[publish_to(2)]), None);
-        assert!(outrun.contains(QueueId(1)) && !outrun.contains(QueueId(2)));
-        outrun.set(&BTreeSet::new());
-        assert!(!outrun.contains(QueueId(1)));
+        assert_eq!(lagging.find(&[publish_to(2)]), None);
+        assert!(lagging.contains(QueueId(1)) && !lagging.contains(QueueId(2)));
+        lagging.set(&BTreeSet::new());
+        assert!(!lagging.contains(QueueId(1)));
     }
 }

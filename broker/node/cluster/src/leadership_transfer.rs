@@ -40,7 +40,7 @@ const ALARM_TIMEOUT: Duration = Duration::from_secs(10);
 impl Cluster {
     /// Transfers leadership to a follower, preferably one with free disk space, and waits for it to take over. Call this after
     /// the log has stopped accepting records.
-    pub async fn hand_over(&self) {
+    pub async fn transfer_leadership(&self) {
         let consensus = &self.node.consensus;
         let preferred: Vec<_> = self
             .node
@@ -49,7 +49,8 @@ impl Cluster {
             .filter(|member| would_accept_publishes(member))
             .map(|member| member.node)
             .collect();
-        let Some(successor) = consensus.step(|member| member.hand_over_preferring(&preferred))
+        let Some(successor) =
+            consensus.step(|member| member.leadership_transfer_preferring(&preferred))
         else {
             return;
         };
@@ -150,7 +151,7 @@ pub(super) async fn leave_full_volume(node: Arc<LocalNode>, alarms: Arc<Alarms>)
     warn!(
         "the leader's volume is almost full; transferring leadership to a follower with free space. Enlarge this volume"
     );
-    node.hand_over_request.notify_one();
+    node.leadership_transfer_request.notify_one();
 }
 
 /// Transfers the leadership if this node's disk delays commits. Never returns.
@@ -188,7 +189,7 @@ pub(super) async fn leave_stalled_read(consensus: Consensus, log: LogReader<File
         sleep(CHECK_INTERVAL).await;
         if was_stalled
             && log.has_stalled_read()
-            && let Some(successor) = consensus.step(Member::hand_over)
+            && let Some(successor) = consensus.step(Member::transfer_leadership)
         {
             warn!(
                 node = successor.0,

@@ -99,7 +99,7 @@ fn check(mut random: Random) -> Result<()> {
             "{status} differs from {listed}"
         );
         ensure!(
-            node.run(&["status"]).is_err() == has_damage(&listed),
+            node.run(&["status"]).is_err() == has_corruption(&listed),
             "{status}"
         );
         Ok(listed)
@@ -108,7 +108,7 @@ fn check(mut random: Random) -> Result<()> {
     untouched.retain(|manifest| !manifest.exists());
     ensure!(untouched.is_empty(), "the broker has deleted {untouched:?}");
     ensure!(
-        store.run("verify", &[]).is_err() == has_damage(&listed),
+        store.run("verify", &[]).is_err() == has_corruption(&listed),
         "{listed}"
     );
     moments
@@ -170,7 +170,7 @@ fn gaps(listed: &Value) -> impl Iterator<Item = &Value> {
     listed["gaps"].as_array().into_iter().flatten()
 }
 
-pub(crate) fn has_damage(listed: &Value) -> bool {
+pub(crate) fn has_corruption(listed: &Value) -> bool {
     gaps(listed).any(|gap| gap["corrupt"] == true)
 }
 

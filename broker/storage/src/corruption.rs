@@ -5,7 +5,7 @@
 //! - A record with valid checksums also counts as corrupt if the log expects a different term at
 //!   its offset.
 //! - A corrupt copy of a segment header is rewritten from the other copy.
-//! - [`LogReader::damaged_parts`] finds the corrupt records in a segment. All nodes store the same
+//! - [`LogReader::corrupt_parts`] finds the corrupt records in a segment. All nodes store the same
 //!   records at the same offsets, so a peer can [provide](LogReader::intact_records) them, and
 //!   [`LogReader::replace`] writes them back in place.
 //! - If there is no peer, [recovery](crate::recovery) can skip the corrupt records.
@@ -18,7 +18,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use warren_consensus::RecordId;
 
-use crate::damaged_part::DamagedPart;
+use crate::corrupt_part::CorruptPart;
 use crate::disk::Disk;
 use crate::error::{LogError, OpenError};
 use crate::reader::LogReader;
@@ -36,7 +36,7 @@ pub enum Missing {
     /// The records are covered by this log's checkpoint, so it no longer needs them.
     Checkpointed,
     /// This log is corrupt in the same range.
-    Damaged,
+    Corrupt,
     /// The log holds different records in that range, or doesn't have the segment.
     Absent,
 }
@@ -48,11 +48,11 @@ impl<D: Disk> LogReader<D> {
     ///
     /// # Errors
     /// A disk operation fails.
-    pub fn damaged_parts(&self, segment: u32) -> Result<Vec<DamagedPart>, LogError> {
+    pub fn corrupt_parts(&self, segment: u32) -> Result<Vec<CorruptPart>, LogError> {
         self.check_slowly(segment, |_| ())
     }
 
-    /// Like [`Self::damaged_parts`], but calls `pause` with the length in bytes of each intact
+    /// Like [`Self::corrupt_parts`], but calls `pause` with the length in bytes of each intact
     /// record, so that the caller can throttle the scan.
     ///
     /// # Errors
@@ -61,7 +61,7 @@ impl<D: Disk> LogReader<D> {
         &self,
         segment: u32,
         mut pause: impl FnMut(u32),
-    ) -> Result<Vec<DamagedPart>, LogError> {
+    ) -> Result<Vec<CorruptPart>, LogError> {
         let directory = self.directory();
         let Some(segment) = directory.segment(segment) else {
             return Ok(Vec::new());
@@ -74,7 +74,7 @@ impl<D: Disk> LogReader<D> {
             segment.len
         };
         let mut segment_reader = SegmentReader::new(&directory.disk, &segment);
-        let mut parts: Vec<DamagedPart> = Vec::new();
+        let mut parts: Vec<CorruptPart> = Vec::new();
         let mut offset = SEGMENT_HEADER_LEN;
         while offset < end {
             let found = disk_error(segment_reader.record(offset))?;
@@ -89,7 +89,7 @@ impl<D: Disk> LogReader<D> {
             let next = next_record(&mut segment_reader, offset, end)?;
             match parts.last_mut() {
                 Some(last) if last.end == offset => last.end = next,
-                _ => parts.push(DamagedPart {
+                _ => parts.push(CorruptPart {
                     segment: segment.seq,
                     epoch: segment.epoch,
                     start: offset,
@@ -115,7 +115,7 @@ impl<D: Disk> LogReader<D> {
         Ok(parts)
     }
 
-    /// Returns the ID of the record that ends at `offset`, for [`DamagedPart::last`]. It is known
+    /// Returns the ID of the record that ends at `offset`, for [`CorruptPart::last`]. It is known
     /// only at the end of the log or of the segment.
     fn known_last(&self, segment: &Segment<D::File>, offset: u32) -> Option<RecordId> {
         let written = self.directory().ends().written;
@@ -132,7 +132,7 @@ impl<D: Disk> LogReader<D> {
 
     /// Returns whether this log has yet to catch up with `part`, and so may receive its records
     /// later.
-    pub fn is_before(&self, part: &DamagedPart) -> bool {
+    pub fn is_before(&self, part: &CorruptPart) -> bool {
         let end = part.end_point();
         let written = self.directory().ends().written;
         if written.point < end {
@@ -155,7 +155,7 @@ impl<D: Disk> LogReader<D> {
     ///
     /// The requester's segment is committed, but on a former leader the same segment can end with
     /// different records.
-    fn has_same_segment(&self, part: &DamagedPart) -> bool {
+    fn has_same_segment(&self, part: &CorruptPart) -> bool {
         let Some((later, previous)) = part.later_segment else {
             return false;
         };
@@ -178,7 +178,7 @@ impl<D: Disk> LogReader<D> {
     ///
     /// # Errors
     /// A disk operation fails.
-    pub fn intact_records(&self, part: &DamagedPart) -> Result<Option<Bytes>, LogError> {
+    pub fn intact_records(&self, part: &CorruptPart) -> Result<Option<Bytes>, LogError> {
         let Some(segment) = self.segment_of(part) else {
             return Ok(None);
         };
@@ -205,7 +205,7 @@ impl<D: Disk> LogReader<D> {
     ///
     /// # Errors
     /// A disk operation fails.
-    pub fn offer(&self, part: &DamagedPart) -> Result<Result<Bytes, Missing>, LogError> {
+    pub fn offer(&self, part: &CorruptPart) -> Result<Result<Bytes, Missing>, LogError> {
         if let Some(records) = self.intact_records(part)? {
             return Ok(Ok(records));
         }
@@ -223,12 +223,12 @@ impl<D: Disk> LogReader<D> {
         // unused space.
         let has_end = self.directory().ends().written.point != UNKNOWN_END;
         if has_end && self.segment_of(part).is_some() {
-            let own_parts = self.damaged_parts(part.segment)?;
+            let own_parts = self.corrupt_parts(part.segment)?;
             if own_parts
                 .iter()
                 .any(|own| own.start < part.end && part.start < own.end)
             {
-                return Ok(Err(Missing::Damaged));
+                return Ok(Err(Missing::Corrupt));
             }
         }
         Ok(Err(Missing::Absent))
@@ -236,7 +236,7 @@ impl<D: Disk> LogReader<D> {
 
     /// Returns the bytes of `part` with the records that this log can vouch for, and zeros
     /// elsewhere.
-    fn some_records(&self, part: &DamagedPart) -> Result<Option<Bytes>, LogError> {
+    fn some_records(&self, part: &CorruptPart) -> Result<Option<Bytes>, LogError> {
         let Some(segment) = self.segment_of(part) else {
             return Ok(None);
         };
@@ -269,7 +269,7 @@ impl<D: Disk> LogReader<D> {
     ///
     /// # Errors
     /// A disk operation fails.
-    pub fn replace(&self, part: &DamagedPart, records: &[u8]) -> Result<bool, LogError> {
+    pub fn replace(&self, part: &CorruptPart, records: &[u8]) -> Result<bool, LogError> {
         let directory = self.directory();
         // Hold the lock so that no checkpoint or truncation deletes or shortens the segment between
         // the checks below and the writes.
@@ -326,7 +326,7 @@ impl<D: Disk> LogReader<D> {
         self.directory().segment(segment).is_some()
     }
 
-    fn segment_of(&self, part: &DamagedPart) -> Option<Arc<Segment<D::File>>> {
+    fn segment_of(&self, part: &CorruptPart) -> Option<Arc<Segment<D::File>>> {
         let segment = self.directory().segment(part.segment)?;
         let is_inside =
             part.start >= SEGMENT_HEADER_LEN && part.start < part.end && part.end <= segment.len;
@@ -336,7 +336,7 @@ impl<D: Disk> LogReader<D> {
 
 /// Returns the ID of the last record in `records`, provided that they are valid, contiguous and
 /// exactly fill `part`.
-fn last_of_intact<F>(segment: &Segment<F>, part: &DamagedPart, records: &[u8]) -> Option<RecordId> {
+fn last_of_intact<F>(segment: &Segment<F>, part: &CorruptPart, records: &[u8]) -> Option<RecordId> {
     let mut len = 0;
     let mut is_sealed = false;
     let mut last = None;
@@ -360,7 +360,7 @@ fn last_of_intact<F>(segment: &Segment<F>, part: &DamagedPart, records: &[u8]) -
 /// Returns the valid records in `bytes`, the content of `part`, each with its range within `bytes`.
 fn intact_ranges<F>(
     segment: &Segment<F>,
-    part: &DamagedPart,
+    part: &CorruptPart,
     bytes: &[u8],
 ) -> Vec<(RecordHeader, Range<usize>)> {
     let mut records = Vec::new();

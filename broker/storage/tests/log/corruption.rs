@@ -48,21 +48,21 @@ impl ValidLog {
     }
 }
 
-fn assert_damaged(disk: FaultyDisk, damage: &str) {
+fn assert_corrupt(disk: FaultyDisk, corruption: &str) {
     match open(disk, small(SEGMENT_LEN, 2)) {
         Err(OpenError::Corrupt { .. }) => {}
-        Err(other) => panic!("{damage}: unexpected error: {other}"),
-        Ok((_, found)) => panic!("{damage}: opened with {} records", found.len()),
+        Err(other) => panic!("{corruption}: unexpected error: {other}"),
+        Ok((_, found)) => panic!("{corruption}: opened with {} records", found.len()),
     }
 }
 
 /// Checks that the log opens with all records, and that the file is restored to its original
 /// content.
-fn assert_repaired(valid_log: &ValidLog, disk: FaultyDisk, damage: &str) {
-    let (_, found) = open(disk.clone(), small(SEGMENT_LEN, 2)).expect(damage);
-    assert_eq!(found, valid_log.items, "{damage}");
+fn assert_repaired(valid_log: &ValidLog, disk: FaultyDisk, corruption: &str) {
+    let (_, found) = open(disk.clone(), small(SEGMENT_LEN, 2)).expect(corruption);
+    assert_eq!(found, valid_log.items, "{corruption}");
     let repaired = disk.contents(&file_name(0)) == valid_log.disk.contents(&file_name(0));
-    assert!(repaired, "{damage}");
+    assert!(repaired, "{corruption}");
 }
 
 #[test]
@@ -71,13 +71,13 @@ fn every_flipped_bit_of_a_record_is_detected() {
     for (item, offset) in valid_log.items.iter().zip(&valid_log.offsets) {
         for bit in 0..(40 + item.1.len()) * 8 {
             let disk = valid_log.with(|bytes| bytes[offset + bit / 8] ^= 1 << (bit % 8));
-            assert_damaged(disk, &format!("record {}, bit {bit}", item.0.shard));
+            assert_corrupt(disk, &format!("record {}, bit {bit}", item.0.shard));
         }
     }
 }
 
 #[test]
-fn segment_header_is_repaired_unless_both_copies_are_damaged() {
+fn segment_header_is_repaired_unless_both_copies_are_corrupt() {
     let valid_log = valid_log();
     for offset in (0..100).chain(4090..4200) {
         let disk = valid_log.with(|bytes| bytes[offset] ^= 1 << (offset % 8));
@@ -91,7 +91,7 @@ fn segment_header_is_repaired_unless_both_copies_are_damaged() {
         }
     }
     let disk = valid_log.with(|bytes| bytes[..8192].fill(0));
-    assert_damaged(disk, "no copy is left");
+    assert_corrupt(disk, "no copy is left");
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn torn_tail_keeps_all_complete_records() {
         }
     }
     let short_file = valid_log.with(|bytes| bytes.truncate(end));
-    assert_damaged(short_file, "another node may have more records");
+    assert_corrupt(short_file, "another node may have more records");
 }
 
 #[test]
@@ -184,7 +184,7 @@ fn four_segments(seed: u64) -> (FaultyDisk, usize) {
 }
 
 #[test]
-fn damage_in_a_finished_segment_is_rejected() {
+fn corruption_in_a_finished_segment_is_rejected() {
     let (disk, _) = four_segments(1);
     let valid_log = disk.contents(&file_name(1)).unwrap();
     let mut random = Random(7);
@@ -196,15 +196,15 @@ fn damage_in_a_finished_segment_is_rejected() {
         let mut bytes = valid_log.clone();
         bytes[offset] ^= 1 << bit;
         disk.set_contents(&file_name(1), &bytes);
-        assert_damaged(disk.restart(), &format!("byte {offset}, bit {bit}"));
+        assert_corrupt(disk.restart(), &format!("byte {offset}, bit {bit}"));
     }
     let mut bytes = valid_log.clone();
     bytes[8192..used].rotate_left(8);
     disk.set_contents(&file_name(1), &bytes);
-    assert_damaged(disk.restart(), "moved bytes");
+    assert_corrupt(disk.restart(), "moved bytes");
     for cut in [0, 100, 8192, 13_000, used - 20] {
         disk.set_contents(&file_name(1), &valid_log[..cut]);
-        assert_damaged(disk.restart(), &format!("cut at {cut}"));
+        assert_corrupt(disk.restart(), &format!("cut at {cut}"));
     }
 }
 
@@ -212,7 +212,7 @@ fn damage_in_a_finished_segment_is_rejected() {
 fn missing_segment_is_rejected() {
     let (disk, _) = four_segments(1);
     Disk::remove(&disk, &file_name(1)).unwrap();
-    assert_damaged(disk, "a missing segment");
+    assert_corrupt(disk, "a missing segment");
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn segment_of_another_log_is_rejected() {
     let (disk, _) = four_segments(1);
     let (other, _) = four_segments(2);
     disk.set_contents(&file_name(1), &other.contents(&file_name(1)).unwrap());
-    assert_damaged(disk, "a segment of another log");
+    assert_corrupt(disk, "a segment of another log");
 }
 
 #[test]
@@ -254,16 +254,16 @@ fn payload_may_contain_encoded_records() {
 }
 
 #[test]
-fn damaged_log_ends_where_recovery_would_end_it() {
+fn corrupt_log_ends_where_recovery_would_end_it() {
     let log = valid_log();
     let mark = last_readable_record(&log.disk).unwrap().unwrap();
     let synced = log.offsets[4];
     let unsynced = log.offsets[13];
-    let last_after = |damaged: &[usize]| {
+    let last_after = |corrupt: &[usize]| {
         let disk = log.with(|bytes| {
             // Without the mark, no record shows that the last batch was synced.
             bytes[log.offsets[14] + 40 + 88..].fill(0);
-            damaged.iter().for_each(|at| bytes[*at..][..4].fill(0xa5));
+            corrupt.iter().for_each(|at| bytes[*at..][..4].fill(0xa5));
         });
         last_readable_record(&disk).unwrap().unwrap().index
     };
@@ -302,7 +302,7 @@ fn end_of_a_log_without_its_last_segment_is_unknown() {
 }
 
 #[test]
-fn records_behind_a_damaged_one_are_found() {
+fn records_behind_a_corrupt_one_are_found() {
     let (disk, mut leader) = leader();
     leader.sync().unwrap();
     let last = leader.last();

@@ -11,7 +11,7 @@ use warren_storage::Random;
 use warren_testkit::sample::{first_seed, sample_size};
 use warren_testkit::{Broker, HANG, wait_until};
 
-use crate::damage::{check_reason, has_damage, is_listed};
+use crate::corruption::{check_reason, has_corruption, is_listed};
 use crate::setup::{
     Node, Publisher, SMALL_LOG, Store, archived, flip_bit, now, numbers, take_messages, text,
 };
@@ -26,7 +26,7 @@ struct Period {
 }
 
 #[test]
-fn damage_costs_only_the_moments_that_need_the_object() -> Result<()> {
+fn corruption_costs_only_the_moments_that_need_the_object() -> Result<()> {
     let first = first_seed(1);
     for seed in first..first + sample_size(1, 20) as u64 {
         check(Random(seed)).with_context(|| format!("seed {seed}"))?;
@@ -116,18 +116,18 @@ fn write_history(store: &Store, random: &mut Random) -> Result<Vec<Period>> {
     Ok(history)
 }
 
-/// Restores the start of each period, a random time in it, and the latest moment. `damaged`: the number of the damaged object.
+/// Restores the start of each period, a random time in it, and the latest moment. `corrupt`: the number of the damaged object.
 fn check_restores(
     store: &Store,
     history: &[Period],
-    damaged: u64,
+    corrupt: u64,
     is_list_exact: bool,
     random: &mut Random,
 ) -> Result<()> {
     let listed = store.run("list", &[])?;
     let is_verified = store.run("verify", &[]).is_ok();
     ensure!(
-        !is_list_exact || is_verified != has_damage(&listed),
+        !is_list_exact || is_verified != has_corruption(&listed),
         "{listed}"
     );
     for period in history {
@@ -141,7 +141,7 @@ fn check_restores(
             );
             if millis == start && !is_restored {
                 ensure!(
-                    period.objects.contains(&damaged),
+                    period.objects.contains(&corrupt),
                     "{time} does not need the object"
                 );
                 ensure!(!is_verified, "verify succeeds without {time}");
