@@ -16,8 +16,8 @@
 //! - A newer binary reads older data: the field is missing, and the setting has its default value.
 //! - An older binary reads newer data: it skips the field and does not apply the setting.
 //!
-//! To add a setting, add a field to [`QueueSettings`] and [`QueueSettings::DEFAULT`], and a row
-//! with a new tag to [`FIELDS`]. Never reuse the tag of a removed setting.
+//! To add a setting, add a field to [`QueueSettings`] and `QueueSettings::DEFAULT`, and a row
+//! with a new tag to `FIELDS`. Never reuse the tag of a removed setting.
 //!
 //! Adding a variant to an existing enum does require a new machine version: older binaries know the
 //! tag, so they would reject the new value.
@@ -28,7 +28,7 @@ use core::ops::Deref;
 
 use crate::stable_hash::hash_name;
 
-/// How a queue behaves: either a [type that clients can declare](warren_topology::QueueType) or an
+/// How a queue behaves: either a type that clients can declare or an
 /// internal one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum QueueKind {
@@ -459,7 +459,9 @@ static PLAIN: [[QueueSettings; 2]; 2] = [
 /// Compact in-memory form of the settings. Queues with default settings share a static copy.
 #[derive(Debug)]
 pub enum SharedSettings {
+    /// Defaults for everything except `logged` and `auto_delete`, which need no allocation.
     Plain(&'static QueueSettings),
+    /// Settings that differ from the defaults in any other field.
     Custom(Box<QueueSettings>),
 }
 

@@ -35,6 +35,7 @@ pub fn hash_name(name: &str) -> u64 {
     hash_bytes(name.as_bytes())
 }
 
+/// Hashes raw bytes with [`NameHash`]. The result is stable across nodes and versions.
 pub fn hash_bytes(bytes: &[u8]) -> u64 {
     let mut hasher = name_hasher();
     hasher.write(bytes);

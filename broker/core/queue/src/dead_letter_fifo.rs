@@ -12,6 +12,8 @@
 
 use alloc::collections::{BTreeMap, VecDeque};
 
+use warren_model::spare_capacity::SpareCapacity;
+
 use super::dead_letter_credit::DeadLetterCredit;
 use super::store::Amount;
 use super::waiting_dead_letters::{PendingDeadLetter, WaitingDeadLetters};
@@ -24,16 +26,23 @@ pub(super) struct DeadLetterFifo {
     waiting: WaitingDeadLetters,
     /// Messages that the router has, by position, with the shard credit that each one uses.
     in_flight: BTreeMap<u64, (PendingDeadLetter, u64)>,
-    /// Messages that the router returned, with their retry times in ascending order.
-    returned: VecDeque<(u64, PendingDeadLetter)>,
+    /// Messages that are waiting for another attempt, earliest first.
+    returned: VecDeque<Retry>,
     /// Size of all bodies.
     bytes: u64,
     /// The part of `waiting` that counts towards the queue length.
     waiting_load: Amount,
     /// When the router last returned a message.
     returned_at: Option<u64>,
-    /// Set while the first waiting message can't be read, because memory is short or it is being repaired.
+    /// Set while the first waiting message is too large for the free memory.
     pub(super) is_head_blocked: bool,
+}
+
+#[derive(Debug)]
+struct Retry {
+    at_ms: u64,
+    is_unroutable: bool,
+    dead_letter: PendingDeadLetter,
 }
 
 impl DeadLetterFifo {
@@ -79,7 +88,7 @@ impl DeadLetterFifo {
 
     /// Returns when the next returned message is due for a retry.
     pub(super) fn retry_at(&self) -> Option<u64> {
-        self.returned.front().map(|(at_ms, _)| *at_ms)
+        self.returned.front().map(|retry| retry.at_ms)
     }
 
     /// Returns true if the router keeps returning messages. This stays true during the next attempt.
@@ -133,41 +142,48 @@ impl DeadLetterFifo {
         Some(dead_letter)
     }
 
-    /// Schedules a retry for a message in flight, and releases its credit.
-    pub(super) fn retry_later(
+    /// Takes back a message in flight that the router returned, and releases its credit.
+    pub(super) fn take_back(
         &mut self,
         position: u64,
+        is_unroutable: bool,
         now_ms: u64,
         credit: &mut DeadLetterCredit,
     ) {
-        let Some(dead_letter) = self.finish(position, credit) else {
-            return;
-        };
-        self.bytes += u64::from(dead_letter.bytes);
-        self.returned_at = Some(now_ms);
-        let retry_at = now_ms.saturating_add(DEAD_LETTER_RETRY_MILLIS);
-        self.returned.push_back((retry_at, dead_letter));
+        if let Some(dead_letter) = self.finish(position, credit) {
+            self.returned_at = Some(now_ms);
+            self.retry_later(dead_letter, is_unroutable, now_ms);
+        }
     }
 
-    /// Puts the returned messages that are due at `now_ms` back in line.
-    ///
-    /// They go to the front, which keeps the order. At-least-once messages go to the back instead: they may be waiting
-    /// for a binding that never comes, and would block the others forever.
-    pub(super) fn requeue_returned(&mut self, now_ms: u64, dead_lettering: DeadLettering) {
-        if self.retry_at().is_none_or(|at_ms| at_ms > now_ms) {
-            return;
+    /// Schedules another attempt for a message that was popped or finished.
+    pub(super) fn retry_later(
+        &mut self,
+        dead_letter: PendingDeadLetter,
+        is_unroutable: bool,
+        now_ms: u64,
+    ) {
+        self.bytes += u64::from(dead_letter.bytes);
+        self.returned.push_back(Retry {
+            at_ms: now_ms.saturating_add(DEAD_LETTER_RETRY_MILLIS),
+            is_unroutable,
+            dead_letter,
+        });
+    }
+
+    /// Returns true if a message is waiting for a queue that accepts it, as opposed to room on the node.
+    pub(super) fn has_unroutable(&self) -> bool {
+        self.returned.iter().any(|retry| retry.is_unroutable)
+    }
+
+    /// Moves the returned messages that are due at `now_ms` to the back of the line. At the front, a window full of
+    /// messages for one blocked target would keep all others from ever being tried.
+    pub(super) fn requeue_returned(&mut self, now_ms: u64) {
+        while let Some(retry) = self.returned.pop_front_if(|it| it.at_ms <= now_ms) {
+            self.bytes -= u64::from(retry.dead_letter.bytes);
+            self.push_back(retry.dead_letter);
         }
-        let count = self.returned.partition_point(|(at_ms, _)| *at_ms <= now_ms);
-        let later = self.returned.split_off(count);
-        let due = core::mem::replace(&mut self.returned, later)
-            .into_iter()
-            .map(|(_, it)| it);
-        self.bytes -= due.clone().map(|it| u64::from(it.bytes)).sum::<u64>();
-        if dead_lettering == DeadLettering::AtLeastOnce {
-            due.for_each(|it| self.push_back(it));
-        } else {
-            due.rev().for_each(|it| self.push_front(it));
-        }
+        self.returned.release_spare();
     }
 
     /// Removes all messages. Returns the positions of those in flight, and of the others.
@@ -180,7 +196,7 @@ impl DeadLetterFifo {
     ) {
         credit.release(self.credit_used());
         let taken = core::mem::take(self);
-        let returned = taken.returned.into_iter().map(|(_, it)| it);
+        let returned = taken.returned.into_iter().map(|retry| retry.dead_letter);
         let others = returned.chain(taken.waiting.drain()).map(|it| it.position);
         (taken.in_flight.into_keys(), others)
     }

@@ -3,8 +3,8 @@
 //! RabbitMQ routes a dead letter at once. Here it stays in its queue for a while, and the router uses the topology of that
 //! later time. A change that deletes the queue or the route therefore *flushes* the queue first.
 //!
-//! Dead letters leave in order, so a flush only has to count departures. It ends even if the queue keeps producing new
-//! dead letters.
+//! Unless the router returns one, dead letters leave in order, so a flush only has to count departures. It ends even if
+//! the queue keeps producing new dead letters.
 
 use alloc::vec::Vec;
 
@@ -53,7 +53,7 @@ impl Queue {
             .is_some_and(|features| features.dead_letters.count() > 0)
     }
 
-    /// Returns true if the queue waits for something that no input announces: free memory, a repair, or a flush timeout.
+    /// Returns true if the queue waits for something that no input announces: free memory or a flush timeout.
     pub(super) fn polls_dead_letters(&self) -> bool {
         self.features
             .as_ref()
@@ -81,7 +81,7 @@ impl Queue {
             return;
         }
         let is_stalled = self.are_dead_letters_stalled(context.now_ms);
-        let is_parked = self.has_unroutable_at_least_once(context.now_ms);
+        let is_parked = self.has_unroutable_at_least_once();
         let Some(features) = &mut self.features else {
             return;
         };
@@ -109,12 +109,12 @@ impl Queue {
 
     /// Returns true if at-least-once dead letters wait for a queue that accepts them. RabbitMQ keeps such messages in their
     /// queue, too, and applies a change to them at once.
-    fn has_unroutable_at_least_once(&self, now_ms: u64) -> bool {
+    fn has_unroutable_at_least_once(&self) -> bool {
         self.settings.dead_lettering == DeadLettering::AtLeastOnce
-            && self.features.as_ref().is_some_and(|features| {
-                features.dead_letters.retry_at().is_some()
-                    && features.dead_letters.are_undeliverable(now_ms)
-            })
+            && self
+                .features
+                .as_ref()
+                .is_some_and(|features| features.dead_letters.has_unroutable())
     }
 
     fn track_progress(&mut self, now_ms: u64) {

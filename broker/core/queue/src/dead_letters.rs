@@ -92,7 +92,12 @@ impl Queue {
     }
 
     /// Takes back a message that the router returned.
-    pub(super) fn retry_later(&mut self, position: u64, context: &mut QueueContext<'_>) {
+    pub(super) fn take_back_dead_letter(
+        &mut self,
+        position: u64,
+        is_unroutable: bool,
+        context: &mut QueueContext<'_>,
+    ) {
         self.store.transition(
             position,
             State::Held,
@@ -100,9 +105,12 @@ impl Queue {
             context.settlements,
         );
         if let Some(features) = &mut self.features {
-            features
-                .dead_letters
-                .retry_later(position, context.now_ms, context.credit);
+            features.dead_letters.take_back(
+                position,
+                is_unroutable,
+                context.now_ms,
+                context.credit,
+            );
         }
     }
 
@@ -114,15 +122,11 @@ impl Queue {
         };
         features.dead_letters.is_head_blocked = false;
         if has_exchange {
-            features
-                .dead_letters
-                .requeue_returned(context.now_ms, self.settings.dead_lettering);
+            features.dead_letters.requeue_returned(context.now_ms);
             return self.send_dead_letters(context);
         }
         // A policy has removed the dead-letter exchange, so the remaining messages have nowhere to go.
-        features
-            .dead_letters
-            .requeue_returned(u64::MAX, DeadLettering::None);
+        features.dead_letters.requeue_returned(u64::MAX);
         while let Some(dead_letter) = self
             .features
             .as_mut()
@@ -145,7 +149,7 @@ impl Queue {
         }
     }
 
-    /// Reads a message and sends it. If it can't be read yet, it returns to the head of the FIFO and blocks it.
+    /// Reads a message and sends it. If it can't be read yet, it goes back into the FIFO.
     fn send_to_router(&mut self, dead_letter: PendingDeadLetter, context: &mut QueueContext<'_>) {
         let position = dead_letter.position;
         let to = Transition::Held(HELD_BY_ROUTER);
@@ -156,16 +160,19 @@ impl Queue {
             return;
         };
         let fifo = &mut self.features.get_or_insert_default().dead_letters;
-        let is_readable = context
+        let has_memory = context
             .source
-            .reserve(found.body.size(), MemoryPurpose::DeadLetter)
-            && match found.body {
-                Body::Log { location, .. } => context.source.prepare(location),
-                _ => true,
-            };
-        if !is_readable {
-            fifo.push_front(dead_letter);
-            fifo.is_head_blocked = true;
+            .reserve(found.body.size(), MemoryPurpose::DeadLetter);
+        let awaits_repair = has_memory
+            && matches!(found.body, Body::Log { location, .. } if !context.source.prepare(location));
+        if !has_memory || awaits_repair {
+            if awaits_repair {
+                fifo.retry_later(dead_letter, false, context.now_ms);
+            } else {
+                // Memory frees up as soon as other large messages have arrived, so keep the order.
+                fifo.push_front(dead_letter);
+                fifo.is_head_blocked = true;
+            }
             self.store.transition(
                 position,
                 State::Held,

@@ -85,7 +85,8 @@ impl FakeLog {
         self.payloads[to.segment as usize] = payload.into();
     }
 
-    pub fn len(&self) -> usize {
+    /// Returns the number of payloads appended so far, counting both entries and compaction records.
+    pub fn record_count(&self) -> usize {
         self.payloads.len()
     }
 
@@ -116,6 +117,10 @@ impl FakeLog {
         panic!("no message has the body {body}");
     }
 
+    /// Returns the raw bytes at `at`, without verifying checksums or counting a read.
+    ///
+    /// # Panics
+    /// If `at` is outside the appended payloads.
     pub fn bytes(&self, at: Location) -> Bytes {
         self.payloads[at.segment as usize].slice(at.offset as usize..(at.offset + at.len) as usize)
     }

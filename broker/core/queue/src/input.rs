@@ -328,6 +328,7 @@ pub enum BatchKind {
 }
 
 impl BatchKind {
+    /// Every kind, in declaration order.
     pub const ALL: [Self; 3] = [Self::Logged, Self::BehindLogged, Self::Transient];
 
     /// Returns the kind of a publish to a queue.

@@ -168,6 +168,7 @@ pub enum Settlement {
     /// The message was rejected without requeue. The queue dead-letters or deletes it.
     Reject,
     /// The message was rejected with requeue. It returns to its position, flagged as redelivered.
+    /// From the dead-letter router: the node has no room for the message now.
     Requeue,
     /// Like [`Self::Requeue`], but counts towards a delivery limit set by an argument or policy, as `basic.nack` does
     /// before RabbitMQ 4.3. The default limit doesn't apply, because RabbitMQ 3.13 has none.
@@ -176,6 +177,7 @@ pub enum Settlement {
     /// also increases the delivery count.
     Fail,
     /// The message was not sent to the client. It returns to its position unchanged.
+    /// From the dead-letter router: no queue accepts the message now.
     Return,
 }
 

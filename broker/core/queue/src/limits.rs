@@ -57,7 +57,7 @@ pub const CLAIM_SCAN_BYTES: usize = 32 << 20;
 pub const KEY_ENTRIES_DURING_ALARM: u64 = 16_384;
 
 /// During a memory alarm, a shard's
-/// [memory budget for busy keys](crate::queue::Shard::set_key_memory) is divided by this number.
+/// [memory budget for busy keys](crate::Shard::set_key_memory) is divided by this number.
 pub const KEY_MEMORY_SHARE_DURING_ALARM: u64 = 4;
 
 /// Busy ordering keys guaranteed to each queue, even if other queues have exhausted the shard's
@@ -132,7 +132,7 @@ pub const MESSAGE_BYTES: u64 = 16 << 20;
 /// deletion.
 pub const REMEMBERED_DELETIONS: usize = 64;
 
-/// Delay in milliseconds before an undeliverable at-least-once dead letter is retried.
+/// Delay in milliseconds before a dead letter that the router returned is retried.
 pub const DEAD_LETTER_RETRY_MILLIS: u64 = 5_000;
 
 /// If a queue's dead letters make no progress for this long, a deletion or other change stops

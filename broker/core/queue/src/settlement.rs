@@ -204,7 +204,7 @@ impl Queue {
                     self.remove(position, State::Held, context);
                 }
                 Settlement::Requeue | Settlement::Nack | Settlement::Fail | Settlement::Return => {
-                    self.retry_later(position, context)
+                    self.take_back_dead_letter(position, settlement != Settlement::Requeue, context)
                 }
             };
         }

@@ -39,8 +39,8 @@ struct RefusedLogins {
 impl LoginAudit {
     pub(super) fn new() -> Self {
         Self {
-            refused_logins: LogSampler::new(),
-            denials: LogSampler::new(),
+            refused_logins: LogSampler::default(),
+            denials: LogSampler::default(),
             http_logins: Mutex::new(lru_cache(LOGGED_HTTP_USERS)),
             names: RandomState::new(),
         }

@@ -24,10 +24,13 @@ pub struct MetricsToken {
 pub enum MetricsAccess {
     /// Only metrics without names of virtual hosts, queues and clients.
     Totals,
+    /// All metrics, including those labelled with names. Requires the token if one is configured.
     All,
 }
 
 impl MetricsToken {
+    /// Creates a checker for the token in `metrics.token_file`, without reading the file yet. If that setting is
+    /// absent, every request may read all metrics.
     pub fn new(config: &MetricsConfig) -> Self {
         let file = config.token_file.clone().map(SecretFile::Required);
         Self {

@@ -32,14 +32,19 @@ pub(super) struct TokenReviewClient {
 /// Why a ServiceAccount token is not accepted. No variant contains a part of the token, so the error can be logged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReviewError {
+    /// The token wasn't issued for the broker. Contains the audience that the broker expects.
     #[error("the token is not meant for '{0}': mount one with that audience")]
     Audience(String),
+    /// The token's `exp` claim is in the past, missing or invalid.
     #[error("the token has expired, or has no expiry time")]
     Expired,
+    /// The API server rejected the token, for example because its pod or ServiceAccount was deleted.
     #[error("Kubernetes does not recognize the token, or has revoked it")]
     Unauthenticated,
+    /// The token is valid, but its user name lacks the `system:serviceaccount:` prefix or is too long.
     #[error("the token does not belong to a ServiceAccount")]
     NotAServiceAccount,
+    /// The review failed or timed out, so the token may still be valid. Contains the reason.
     #[error("the request to the Kubernetes API server failed: {0}")]
     Unavailable(String),
 }

@@ -42,6 +42,7 @@ pub struct CopyProgress(Arc<Mutex<Option<CopiedBytes>>>);
 /// How many bytes of the log have been copied.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct CopiedBytes {
+    /// Bytes received by the attempt that got furthest, so a retry doesn't reset the progress.
     pub copied: u64,
     /// Size of the leader's log, if known.
     pub total: Option<u64>,

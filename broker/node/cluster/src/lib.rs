@@ -118,6 +118,7 @@ pub struct ClusterHandle {
 
 /// The cluster that this node leads.
 pub struct Cluster {
+    /// The leader's own member state, shared with its cluster tasks.
     pub node: Arc<LocalNode>,
 }
 

@@ -16,6 +16,7 @@ use super::peers::{Dialer, Peers};
 
 /// This node as a cluster member. Exists only if the configuration has a `[cluster]` section.
 pub struct LocalNode {
+    /// Handle to this node's consensus state machine, which tracks its role and commit progress.
     pub consensus: Consensus,
     pub(super) dialer: Dialer,
     pub(super) peers: Peers,

@@ -41,7 +41,7 @@ const PROOF_BYTES: usize = 32;
 /// thread.
 ///
 /// # Errors
-/// As for [`ClusterSecret::load`].
+/// As for `ClusterSecret::load`.
 pub fn check_secret(config: &ClusterConfig) -> anyhow::Result<()> {
     if config.certificate.is_none() && !config.nodes.is_empty() {
         ClusterSecret::load(config.secret_file.as_deref())?;

@@ -24,6 +24,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The state of the cluster, as one node sees it.
 #[derive(Debug, Clone, Default)]
 pub struct ClusterReport {
+    /// This node's current election term.
     pub term: u64,
     /// True if this node leads.
     pub leads: bool,
@@ -31,6 +32,7 @@ pub struct ClusterReport {
     pub last_record: u64,
     /// How many records this node is behind the leader. `None` if the leader is not connected.
     pub lag: Option<u64>,
+    /// Total time that this process has been stalled, or has led without a valid lease, since it started.
     pub stalls: Stalls,
     /// All members. Only the leader knows their state.
     pub members: Vec<MemberReport>,
@@ -62,6 +64,7 @@ pub struct MemberReport {
 /// A follower's replication progress relative to the leader.
 #[derive(Debug, Clone, Copy)]
 pub struct FollowerState {
+    /// The follower's current election term.
     pub term: u64,
     /// Index of the last record in the leader's log.
     pub leader_last: u64,

@@ -9,7 +9,7 @@ pub const SHARDS: NonZeroU16 = NonZeroU16::new(32).expect("32 is not 0");
 
 /// Highest publish rate at which a user counts as a low-volume publisher, and so may keep
 /// publishing during a memory alarm.
-pub(crate) const LOW_VOLUME_BYTES_PER_SECOND: u64 = 128 << 10;
+pub const LOW_VOLUME_BYTES_PER_SECOND: u64 = 128 << 10;
 
 /// Number of users whose publish volume is tracked. An evicted user starts again from zero.
 pub(crate) const PUBLISHING_USERS: usize = 1_000;

@@ -58,6 +58,7 @@ struct SourceLimits {
 }
 
 impl Acceptor {
+    /// Creates an acceptor that enforces the per-port and per-source rate limits in `config`.
     pub fn new(listener: TcpListener, config: &AcceptConfig, metrics: Metrics) -> Self {
         metrics.accepting.per_second.set(config.per_second.into());
         let limits = AcceptLimits {

@@ -22,6 +22,7 @@ const WAITING_CLIENTS: usize = 64;
 
 /// An accepted connection.
 pub struct Client {
+    /// The transport for the client's bytes. On a TLS port, the client's TLS handshake hasn't happened yet.
     pub stream: ClientSocket,
     /// The client's address.
     pub peer: SocketAddr,

@@ -52,6 +52,7 @@ pub struct Handshakes {
 /// The client of a new connection.
 #[derive(Debug, Clone, Copy)]
 pub struct Peer {
+    /// The client's IP address. Its network is the source that the connection counts against for eviction.
     pub address: IpAddr,
     /// Memory that the client can tie up in TLS buffers, including those of the link to a
     /// forwarding follower.
@@ -233,6 +234,7 @@ struct HandshakeLimits {
 }
 
 impl<S> HandshakeStream<S> {
+    /// Wraps `stream` and enforces the pre-login limits until `handshake` is over.
     pub fn new(stream: S, handshake: Arc<Handshake>) -> Self {
         let timer = Box::pin(sleep(HANDSHAKE_GRACE));
         let limits = HandshakeLimits {

@@ -19,7 +19,7 @@ use tracing::debug;
 use super::socket_memory::{Registration, SocketMemory};
 use crate::limits::{RECEIVE_BUFFER_CHECK_BYTES, SOCKET_UNSENT_BYTES};
 
-/// A socket that uses the kernel's default buffer sizes until [`Self::limit`] is called.
+/// A socket that uses the kernel's default buffer sizes until `Self::limit` is called.
 #[derive(Debug)]
 pub struct LimitedSocket {
     /// Only [`SocketMemory`] competes for the lock, when it resets the connection.
@@ -31,6 +31,7 @@ pub struct LimitedSocket {
 }
 
 impl LimitedSocket {
+    /// Wraps `stream` without limiting its buffers yet.
     pub fn new(stream: TcpStream) -> Self {
         Self {
             stream: Arc::new(Mutex::new(stream)),

@@ -12,7 +12,7 @@ pub const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long a blocked client's host may leave probes unacknowledged before the connection is
 /// closed.
-pub(crate) const PROBE_TIMEOUT_MILLIS: u32 = 15_000;
+pub const PROBE_TIMEOUT_MILLIS: u32 = 15_000;
 
 /// If a connection's timer fires more than this late, the node assumes that it stalled itself and
 /// extends the client's heartbeat deadline.
@@ -59,7 +59,7 @@ pub const LOG_SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Maximum number of connections that haven't logged in yet. A new connection evicts the oldest one
 /// from the source that has the most.
-pub(crate) const HANDSHAKES: usize = 2_000;
+pub const HANDSHAKES: usize = 2_000;
 
 /// Frame memory that a client can tie up before login: its client properties and one incomplete
 /// frame.
@@ -67,16 +67,16 @@ pub(crate) const HANDSHAKE_FRAME_MEMORY: u64 = 16 << 10;
 
 /// Memory that pre-login connections may use in total even when none is free, because consumers
 /// must be able to log in to free some.
-pub(crate) const HANDSHAKE_MEMORY_MIN: u64 = 8 << 20;
+pub const HANDSHAKE_MEMORY_MIN: u64 = 8 << 20;
 
 /// How long a new connection is protected from eviction before login, since a login over a slow
 /// network takes several round trips. At the default accept rate, the oldest connection is far
 /// older than this.
-pub(crate) const HANDSHAKE_TURN: Duration = Duration::from_secs(1);
+pub const HANDSHAKE_TURN: Duration = Duration::from_secs(1);
 
 /// Bytes that a client may send before login without being disconnected. Enough for TLS, a
 /// certificate, and four frames of the initial maximum size.
-pub(crate) const HANDSHAKE_BYTES: usize = 32 << 10;
+pub const HANDSHAKE_BYTES: usize = 32 << 10;
 
 /// Total time that the node waits for data from a client before login. Every
 /// [`HANDSHAKE_BYTES_PER_SECOND`] bytes received add a second.
@@ -152,7 +152,7 @@ pub(crate) const HTTP_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const HTTP_BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How often the TLS files are checked for changes.
-pub(crate) const TLS_POLL_INTERVAL: Duration = Duration::from_secs(10);
+pub const TLS_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Maximum size of a TLS file. A revocation list with 100,000 certificates is about half this size.
 pub(crate) const TLS_FILE_BYTES: u64 = 8 << 20;

@@ -23,6 +23,7 @@ pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
     fn tls_bytes(&self) -> u64;
 }
 
+/// A boxed [`Stream`], so that callers handle plain and TLS connections between nodes alike.
 pub type NodeStream = Pin<Box<dyn Stream>>;
 
 impl Stream for LimitedSocket {

@@ -56,6 +56,7 @@ impl Service {
         }
     }
 
+    /// Returns whether the port serves probes and metrics, with or without TLS.
     pub fn is_metrics(self) -> bool {
         matches!(self, Self::Metrics | Self::MetricsHttps)
     }
@@ -63,6 +64,10 @@ impl Service {
 
 /// Binds all addresses. An IPv6 loopback address that the host does not have is skipped, because it
 /// is in the defaults.
+///
+/// # Errors
+/// Fails if any other address can't be bound, or if the IPv6 loopback address fails and is first in the list.
+/// The error names the address and suggests a fix.
 pub fn bind(addresses: &[SocketAddr]) -> anyhow::Result<Vec<TcpListener>> {
     let mut listeners = Vec::new();
     for address in addresses {
@@ -87,6 +92,9 @@ fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
 
 /// Binds an address without listening, so the kernel still refuses connections. `[::]` includes all
 /// IPv4 addresses.
+///
+/// # Errors
+/// Fails if the socket can't be created, configured or bound, for example because the port is in use.
 pub fn bind_socket(address: SocketAddr) -> std::io::Result<TcpSocket> {
     let socket = if address.is_ipv4() {
         TcpSocket::new_v4()?

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// How often free disk space is measured. It is also measured for each new segment.
-pub(crate) const SPACE_INTERVAL: Duration = Duration::from_secs(1);
+pub const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// During a disk alarm, dead letters may use 1/N of the disk space left for them between one
 /// measurement and the next.
@@ -23,7 +23,7 @@ pub const MEASUREMENTS_PER_LIMIT_READ: u32 = 40;
 
 /// Source addresses or users whose failures are counted separately in each [`LOG_SAMPLE_INTERVAL`].
 /// Any others go into a single combined count.
-pub(crate) const SAMPLED_CAUSES: usize = 1_000;
+pub const SAMPLED_CAUSES: usize = 1_000;
 
 /// How often the node's clock is compared with the wall clock.
 pub(crate) const CLOCK_INTERVAL: Duration = Duration::from_secs(10);

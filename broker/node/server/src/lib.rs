@@ -52,17 +52,23 @@ const _: () = assert!(FRAME_MAX as usize + 16 <= INCOMPLETE_FRAME_BYTES);
 /// [in-process connections](connect_inside) and to read its limits.
 pub struct AmqpServer {
     // Routing of messages and declarations.
+    /// The latest topology snapshot, used to route messages and look up declarations.
     pub topology: Arc<ArcSwap<Topology>>,
     /// Shard inboxes, indexed by shard number. Index 0 is the metadata shard's and is unused.
     pub shards: Vec<InboxSender>,
+    /// Sends topology changes, such as declarations, to the metadata task.
     pub metadata: MetadataHandle,
+    /// The registry of open connections, through which deliveries, confirms and answers reach them.
     pub connections: Arc<Connections>,
+    /// This node's leader lease. Connections hold back their output while it is not valid.
     pub lease: Lease,
 
     // Connection setup and teardown.
+    /// The most recently assigned connection id, or 0 before the first connection.
     pub last_connection: AtomicU64,
     /// Connections that have not opened a virtual host.
     pub handshakes: Handshakes,
+    /// Checks the credentials of clients that log in.
     pub authentication: Arc<Authenticator>,
     /// The mechanisms with which clients can send a password or token.
     pub password_mechanisms: PasswordMechanisms,
@@ -72,7 +78,9 @@ pub struct AmqpServer {
     pub rabbitmq_version: RabbitMqVersion,
     /// Pods and addresses whose consumers get no new messages.
     pub drains: Arc<Drains>,
+    /// Tracks the connection tasks, so that shutdown can wait for them.
     pub tasks: TaskTracker,
+    /// Set when shutdown begins, which stops the listeners and closes the connections.
     pub stopping: Stopping,
     /// The start of the monotonic time that sessions use.
     pub started: Instant,
@@ -80,17 +88,21 @@ pub struct AmqpServer {
     // Limits.
     /// Maximum sizes of a message.
     pub message_limits: MessageLimits,
+    /// The memory and disk alarms, which block publishers.
     pub alarms: Arc<Alarms>,
     /// Publish volume per user, which decides who is exempt from a memory alarm.
     pub publish_volumes: PublishVolumes,
     /// Storage quotas and publish rate limits of virtual hosts.
     pub quotas: Arc<VhostQuotas>,
+    /// Disconnects the clients that hold the most incomplete input when memory is short.
     pub input_eviction: InputEviction,
     /// Keeps the output of busy consumers on disk.
     pub paging: Arc<Paging>,
 
     // Observability.
+    /// The node-wide Prometheus metrics that connections update.
     pub metrics: Metrics,
+    /// Collects statistics and samples rates for the management API.
     pub statistics: Arc<Statistics>,
     /// The exporter of trace spans. `None` if traces are disabled.
     pub traces: Option<Traces>,

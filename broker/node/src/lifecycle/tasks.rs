@@ -267,7 +267,7 @@ fn create_handles(
             header_bytes: config.max_header_bytes,
         },
         alarms: Arc::clone(&alarms),
-        publish_volumes: PublishVolumes::new(),
+        publish_volumes: PublishVolumes::default(),
         quotas: Arc::clone(&quotas),
         input_eviction: InputEviction::default(),
         paging: Arc::clone(paging),

@@ -101,7 +101,7 @@ const STRATEGIES: [(DeadLettering, &str); 3] = [
 /// Returns the page `/metrics`.
 ///
 /// # Errors
-/// A metric cannot be written as out, which is a bug.
+/// A metric cannot be written as text, which is a bug.
 pub(crate) async fn aggregated(
     handles: &MonitoringHandles,
     access: MetricsAccess,
@@ -146,7 +146,7 @@ pub(crate) async fn aggregated(
 /// Returns the page `/metrics` of a follower. The metrics of queues and clients exist on the leader only.
 ///
 /// # Errors
-/// A metric cannot be written as out, which is a bug.
+/// A metric cannot be written as text, which is a bug.
 pub(crate) fn follower(
     metrics: &Metrics,
     report: NodeReport,

@@ -9,10 +9,10 @@ pub const SCRAPES: usize = 2;
 pub(crate) const SPANS_WAITING: usize = 2_048;
 
 /// Maximum number of spans per request to the trace collector.
-pub(crate) const SPANS_AT_ONCE: usize = 512;
+pub const SPANS_AT_ONCE: usize = 512;
 
 /// How long the trace exporter waits for more spans to fill a batch.
 pub(crate) const SPANS_DELAY: Duration = Duration::from_secs(1);
 
 /// How long shutdown waits for the remaining spans to be exported before discarding them.
-pub(crate) const TRACES_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+pub const TRACES_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);

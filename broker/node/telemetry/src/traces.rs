@@ -115,6 +115,7 @@ impl Traces {
 }
 
 impl Tracer {
+    /// Creates the tracer for one connection. It exports finished spans through `traces`.
     pub fn new(traces: Traces) -> Self {
         Self {
             traces,

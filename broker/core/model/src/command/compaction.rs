@@ -32,7 +32,7 @@ pub struct MovedMessage<'a> {
 }
 
 /// A decoded compaction record: each reference, in ascending order, with the payload range of its
-/// message. Decoded once and [applied](warren_queue::Shard::move_messages) by every shard.
+/// message. Decoded once and applied by every shard.
 #[derive(Debug)]
 pub struct Moves(pub Vec<(Reference, Range<u32>)>);
 

@@ -11,7 +11,7 @@ use super::placement::PlacedParts;
 use super::{ENTRY_HEADER_LEN, EntryHeader, Publish, SharedMessage};
 use crate::location::Place;
 
-/// The commands of one entry, from [`Shard::take_entry`](warren_queue::Shard::take_entry).
+/// The commands of one entry, from `Shard::take_entry`.
 #[derive(Debug, Clone)]
 pub struct Entry {
     header: EntryHeader,
@@ -58,6 +58,7 @@ impl Entry {
         offset
     }
 
+    /// Returns the number of commands pushed so far.
     pub fn command_count(&self) -> u32 {
         self.header.commands
     }

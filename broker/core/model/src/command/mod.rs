@@ -58,7 +58,7 @@
 //! A logged message lives only in the message log, and queues just hold its location. A publish
 //! with no queues and no number stores a message without enqueuing it. A link then adds that
 //! message to queues in any shard. [Messages routed to several queues](SharedMessage) are stored
-//! this way unless they are [short](warren_session::limits::COPIED_MESSAGE_BYTES).
+//! this way unless they are short.
 //!
 //! # Checksums
 //!

@@ -70,7 +70,7 @@ impl SharedMessage {
     }
 
     /// Appends a link that adds the message to `queues`. The caller must also add a clone of this
-    /// handle to the batch's [`linked`](warren_queue::PublishBatch::linked).
+    /// handle to the batch's `linked`.
     pub fn encode_link(
         &self,
         attributes: Attributes<'_>,
@@ -95,10 +95,12 @@ impl SharedMessage {
         self.0.command.len()
     }
 
+    /// Returns the encoded publish command that stores the message in the log. It lists no queues.
     pub fn command(&self) -> &Bytes {
         &self.0.command
     }
 
+    /// Returns the decoded message, which shares its bytes with [`command`](Self::command).
     pub fn message(&self) -> &Message {
         &self.0.message
     }

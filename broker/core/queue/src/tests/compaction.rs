@@ -204,7 +204,7 @@ fn message_of_several_shards_counts_once_and_is_copied_once() {
         3
     );
     let moved = live_bytes([&world.shard.snapshot(), &other.snapshot()]);
-    let copies = (world.log.len() as u32 - 1, live.values().sum());
+    let copies = (world.log.record_count() as u32 - 1, live.values().sum());
     assert!(moved.into_iter().eq([copies]));
     assert_eq!(world.drain_bodies(), bodies);
 }

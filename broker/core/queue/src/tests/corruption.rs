@@ -165,7 +165,7 @@ fn dead_letter_waits_for_its_repair() {
 #[test]
 fn corrupt_messages_are_removed_before_their_delivery() {
     let mut world = corrupt_queue(logged());
-    let segment = world.log.len() as u32 - 1;
+    let segment = world.log.record_count() as u32 - 1;
     let mut out = ShardOutput::default();
     world
         .shard
@@ -223,7 +223,7 @@ fn replayed_without(world: &World, lost: usize) -> World {
 #[test]
 fn corrupt_entry_costs_only_its_corrupt_message() {
     let mut world = World::with(logged());
-    let created = world.log.len();
+    let created = world.log.record_count();
     world.publish_bodies(&["aaaa", "bbbb", "cccc"]);
     // These settlements count the messages of the damaged entry.
     world.publish_bodies(&["dddd", "eeee"]);
@@ -250,7 +250,7 @@ fn corrupt_entry_costs_only_its_corrupt_message() {
 #[test]
 fn settlements_after_a_restart_do_not_remove_other_messages() {
     let mut world = World::with(logged());
-    let lost = world.log.len();
+    let lost = world.log.record_count();
     world.publish_bodies(&["aaaa"]);
     world.publish_bodies(&["bbbb", "cccc"]);
     let mut after = world.restored();
@@ -300,7 +300,7 @@ fn compaction_does_not_make_a_misdirected_message_valid() {
 #[test]
 fn replay_of_a_corrupt_entry_skips_a_misdirected_message() {
     let world = misdirected_queue(logged());
-    let last = world.log.len() - 1;
+    let last = world.log.record_count() - 1;
     let mut after = replayed(&world, |number, _| number == last);
     assert_eq!(after.ready(), 2);
     assert_eq!(after.drain_bodies(), ["aaaa", "cccc"]);
@@ -310,7 +310,7 @@ fn replay_of_a_corrupt_entry_skips_a_misdirected_message() {
 fn messages_of_a_corrupt_entry_keep_their_expiry_times() {
     let mut world = World::with(logged());
     world.publish_with(&[("aaaa", with_expiration(100))]);
-    let last = world.log.len() - 1;
+    let last = world.log.record_count() - 1;
     let mut after = replayed(&world, |number, _| number == last);
     after.tick(NOW + 99);
     assert_eq!(after.ready(), 1);

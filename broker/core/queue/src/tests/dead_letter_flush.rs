@@ -165,6 +165,20 @@ fn flush_does_not_wait_for_an_unroutable_at_least_once_dead_letter() {
 }
 
 #[test]
+fn flush_gives_up_on_an_at_least_once_dead_letter_without_room() {
+    let mut world = with_rejected_message(QueueSettings {
+        dead_lettering: DeadLettering::AtLeastOnce,
+        ..quorum()
+    });
+    world.handle(FLUSH);
+    world.settle(&[0], Settlement::Requeue);
+    assert!(world.flushed.is_empty());
+    world.tick(NOW + DEAD_LETTER_STALL_MILLIS);
+    world.settle(&[0], Settlement::Requeue);
+    assert_eq!(world.flushed, INCOMPLETE);
+}
+
+#[test]
 fn flush_waits_for_a_returned_dead_letter_that_later_ones_overtake() {
     let mut world = with_rejected_message(at_most_once());
     world.settle(&[0], Settlement::Return);

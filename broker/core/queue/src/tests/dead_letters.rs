@@ -452,18 +452,6 @@ fn length_limit_is_exact_while_the_router_is_busy() {
 }
 
 #[test]
-fn dead_letters_keep_their_order_after_a_lack_of_room() {
-    let mut world = World::with(dead_lettering(QueueSettings {
-        max_length: Some(0),
-        ..logged()
-    }));
-    world.publish_bodies(&["x"; 2 * DEAD_LETTERS_IN_FLIGHT]);
-    let first = return_all_dead_letters(&mut world);
-    world.tick(NOW + DEAD_LETTER_RETRY_MILLIS);
-    assert_eq!(return_all_dead_letters(&mut world), first);
-}
-
-#[test]
 fn memory_of_waiting_dead_letters_is_released() {
     let mut world = World::with(dead_lettering(QueueSettings {
         message_ttl: Some(10),

@@ -188,7 +188,7 @@ fn get_declare_and_last_unsubscribe_restart_the_expiry_time() {
             None,
             "a queue with a consumer does not expire"
         );
-        let now = NOW + 10_000 * (1 + world.log.len() as u64);
+        let now = NOW + 10_000 * (1 + world.log.record_count() as u64);
         world.tick(now);
         world.handle(ends);
         assert_eq!(world.shard.next_deadline(), Some(now + 1_000));
@@ -267,10 +267,14 @@ fn settings_and_their_changes_survive_a_restart() {
     world.commit();
     assert_eq!(settings(&world), expires(3_000));
     assert_eq!(settings(&world.restarted()), expires(3_000));
-    let before = world.log.len();
+    let before = world.log.record_count();
     world.handle(create_queue(expires(3_000)));
     world.commit();
-    assert_eq!(world.log.len(), before, "unchanged settings are not logged");
+    assert_eq!(
+        world.log.record_count(),
+        before,
+        "unchanged settings are not logged"
+    );
     let plain = QueueSettings {
         logged: true,
         ..QueueSettings::default()

@@ -124,10 +124,10 @@ fn large_backlog_is_split_into_several_entries() {
     for _ in 0..7 {
         world.handle(ShardInput::Publish(publish(&[&body], true)));
     }
-    let before = world.log.len();
+    let before = world.log.record_count();
     world.commit();
     assert_eq!(
-        world.log.len() - before,
+        world.log.record_count() - before,
         3,
         "three of 100 KiB reach 256 KiB"
     );

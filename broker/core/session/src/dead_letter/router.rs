@@ -235,7 +235,7 @@ impl DeadLetterRouter {
             if let Some(accepted) = accepted {
                 self.partial_deliveries.insert(source, accepted);
             }
-            return self.return_to_queue(source);
+            return self.settle(source, Settlement::Requeue);
         }
         self.publish(
             InFlight::new(source, dead_letter_target.at_least_once, accepted),
@@ -329,7 +329,7 @@ impl DeadLetterRouter {
         self.acknowledge(in_flight.source);
     }
 
-    /// Returns the message to its queue, which retries later.
+    /// Returns a message that no queue accepts to its source queue, which retries later.
     fn return_to_queue(&mut self, source: Source) {
         self.settle(source, Settlement::Return);
     }

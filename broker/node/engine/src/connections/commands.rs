@@ -44,7 +44,9 @@ pub struct UnreadOutput {
 /// Users and virtual hosts that were deleted. Their connections are closed.
 #[derive(Debug, Default)]
 pub struct DeletedOwners {
+    /// Names of the deleted users, whose connections close in every virtual host.
     pub users: Vec<Arc<str>>,
+    /// Names of the deleted virtual hosts, whose connections close regardless of the user.
     pub vhosts: Vec<Arc<str>>,
 }
 

@@ -37,14 +37,18 @@ pub struct ConnectionInfo {
     pub opened: OnceLock<OpenedVhost>,
     /// The client's pod. Set after a login with a token of a pod.
     pub pod: OnceLock<PodUid>,
+    /// Traffic counters and status flags, updated while the connection runs.
     pub meter: Meter,
 }
 
 /// The virtual host, user and memory account of a connection that has logged in.
 #[derive(Debug)]
 pub struct OpenedVhost {
+    /// The name of the authenticated user.
     pub user: Arc<str>,
+    /// The name of the virtual host that the client opened.
     pub vhost: Arc<str>,
+    /// The connection's account in the memory budget, to which its buffers and output are charged.
     pub memory: Arc<Account>,
     /// Bytes of the account's charge that are reserved for TLS buffers.
     pub tls_bytes: u64,
@@ -203,15 +207,19 @@ impl Meter {
         self.has_deferred.load(Ordering::Relaxed)
     }
 
+    /// Records whether deliveries are held back by a channel's prefetch limit.
     pub fn set_deferred(&self, has_deferred: bool) {
         self.has_deferred.store(has_deferred, Ordering::Relaxed);
     }
 
+    /// Counts one read of `bytes` from the client. Only the connection's task may call this.
     pub fn received(&self, bytes: usize) {
         add(&self.received_bytes, bytes as u64);
         add(&self.received_count, 1);
     }
 
+    /// Counts one write of `bytes` to the client and resets [`Self::unread_checks`]. Only the
+    /// connection's task may call this.
     pub fn sent(&self, bytes: usize) {
         add(&self.sent_bytes, bytes as u64);
         add(&self.sent_count, 1);
@@ -229,6 +237,7 @@ impl Meter {
         self.unread_checks.load(Ordering::Relaxed)
     }
 
+    /// Records how many bytes of output are still waiting to be sent, replacing the previous value.
     pub fn leaves(&self, unsent_bytes: usize) {
         self.unsent_bytes
             .store(unsent_bytes as u64, Ordering::Relaxed);
@@ -242,6 +251,8 @@ impl Meter {
         self.is_closing.load(Ordering::Relaxed)
     }
 
+    /// Returns the current traffic counters. They are loaded one by one, so the result is not an
+    /// atomic snapshot.
     pub fn read(&self) -> MeterReading {
         MeterReading {
             received_bytes: load(&self.received_bytes),

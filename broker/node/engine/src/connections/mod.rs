@@ -34,7 +34,9 @@ pub use commands::{CommandQueue, DeletedOwners, UnreadOutput};
 pub enum ConnectionMessage {
     /// Events of one shard, in order.
     Events {
+        /// The shard that produced the events.
         shard: ShardId,
+        /// Deliveries, confirms and answers for this connection, oldest first.
         events: Vec<Event>,
         /// The memory charge for the deliveries. Boxed because each connection preallocates 32
         /// messages.
@@ -108,8 +110,12 @@ impl ConnectionEntry {
 /// The receiving halves of a connection's channels.
 #[derive(Debug)]
 pub struct ConnectionInbox {
+    /// Shard events and direct replies, received only while there is room for more output.
     pub messages: UnboundedReceiver<ConnectionMessage>,
+    /// Out-of-band commands, which must be handled even while the client isn't reading.
     pub commands: Arc<CommandQueue>,
+    /// The size of the direct replies in `messages`. Call [`ReplyBudget::remove`] for each reply
+    /// handled, or later replies are eventually dropped.
     pub waiting: ReplyBudget,
 }
 
@@ -201,6 +207,8 @@ impl Connections {
         self.live.read().contains_key(&connection)
     }
 
+    /// Unregisters a connection and its direct reply addresses. Events, commands and replies sent to
+    /// it afterwards are dropped.
     pub fn remove(&self, connection: ConnectionId) {
         self.live.write().remove(&connection);
         if self.reply_addresses.read().contains_key(&connection) {

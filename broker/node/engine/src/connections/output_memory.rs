@@ -3,7 +3,7 @@
 //! Output is deliveries and direct replies on their way to a connection, deliveries that wait for the
 //! prefetch limit of a channel, and frames that a socket hasn't accepted.
 //!
-//! Each connection may use a fraction of what is left below a [soft limit](soft_limit), so the total
+//! Each connection may use a fraction of what is left below a soft limit, so the total
 //! stays bounded however many clients stop reading, and the others continue with smaller buffers. The
 //! output of consumers that don't read moves to disk. If that is impossible, they are disconnected.
 

@@ -27,8 +27,12 @@ pub enum ShardMessage {
     SendingQueues(oneshot::Sender<Vec<QueueId>>),
     /// Reply after a [flush](ShardInput::FlushDeadLetters) of the queue.
     FlushDeadLetters {
+        /// The source queue of the dead letters.
         queue: QueueId,
+        /// Maximum time to wait, in milliseconds. With `None`, the flush waits for as long as the
+        /// dead letters make progress.
         timeout_ms: Option<u64>,
+        /// Receives whether the flush completed or left dead letters behind.
         reply: oneshot::Sender<Flushed>,
     },
 }

@@ -91,6 +91,8 @@ pub struct MetadataInbox {
     pub(crate) deleted: mpsc::UnboundedReceiver<(u64, Deleted)>,
 }
 
+/// Creates the metadata task's channels. Returns the sender for requests, the sender for the shards'
+/// deletion results, and the inbox from which the task receives both.
 pub fn mailbox() -> (MetadataHandle, Deletions, MetadataInbox) {
     let (sender, messages) = mpsc::unbounded_channel();
     let (answers, deleted) = mpsc::unbounded_channel();

@@ -37,9 +37,16 @@ pub enum ShardSignal {
     /// Start or stop draining these connections, and reply with the number of messages they hold
     /// from the shard's queues.
     Drain {
+        /// The connections of the pod or address that the drain applies to.
         connections: Arc<[ConnectionId]>,
+        /// Selects the queues that stop delivering to these connections. To end a drain, pass the
+        /// same `Arc` that started it.
         scope: Arc<dyn DrainScope>,
+        /// True to start the drain, false to end it.
         drained: bool,
+        /// Receives the number of unacknowledged messages that the connections hold from the
+        /// shard's queues in `scope`, plus one for each disconnected client that may still resume
+        /// deliveries from those queues.
         reply: oneshot::Sender<u64>,
     },
     /// Reply with a queue's ready messages without delivering them.
@@ -75,8 +82,10 @@ pub(crate) enum ShardState {
 /// The totals of a shard.
 #[derive(Debug, Clone, Copy)]
 pub struct ShardReport {
+    /// The shard that sent the report.
     pub shard: ShardId,
     pub(crate) summary: ShardSummary,
+    /// How far the shard's records have been committed and checkpointed.
     pub raft: RaftReport,
 }
 

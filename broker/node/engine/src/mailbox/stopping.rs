@@ -17,6 +17,7 @@ impl Stopping {
         *self.0.borrow()
     }
 
+    /// Signals that shutdown has begun and wakes all subscribers. The flag cannot be cleared.
     pub fn set(&self) {
         self.0.send_replace(true);
     }

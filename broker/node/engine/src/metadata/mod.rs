@@ -53,6 +53,7 @@ use reconfiguration::{Answers, Reconfiguration};
 
 /// The state of the metadata task.
 pub struct MetadataTask {
+    /// Incoming requests, and the shards' results of queue deletions.
     pub mailbox: MetadataInbox,
     /// The topology with all requested changes.
     pub working: Topology,
@@ -60,26 +61,38 @@ pub struct MetadataTask {
     pub committed: Topology,
     /// The topology that other tasks read. A queue exists in its shard before it appears here.
     pub published: Arc<ArcSwap<Topology>>,
+    /// The open connections, which are notified of quota changes and deleted users or virtual hosts.
     pub connections: Arc<Connections>,
+    /// Appends topology changes to the message log and tracks their commit.
     pub entries: Entries,
+    /// Out-of-band signals such as commits and checkpoint requests, which the task handles even while
+    /// it waits for a shard.
     pub signals: mpsc::UnboundedReceiver<ShardSignal>,
     /// The shards' inboxes by shard number. The first one belongs to the metadata, which does not
     /// use it.
     pub shards: Arc<[InboxSender]>,
+    /// The ID of the last delete request sent to a shard, used to match its result. Starts at 0.
     pub last_delete: u64,
+    /// Records the topology's memory use and the number of queues declared, created and deleted.
     pub metrics: Metrics,
+    /// Provides the current memory use and limit, which restrict how far the topology may grow.
     pub alarms: Arc<Alarms>,
+    /// The configured limits, from which the topology's limits are recomputed for each batch.
     pub limits: LimitsConfig,
     /// Changes of policies whose queues do not have all new settings yet.
     pub reconfigurations: VecDeque<Reconfiguration>,
+    /// Bulk queue deletions that proceed in steps, so that other requests can run in between.
     pub pending_deletions: PendingDeletions,
+    /// Requests waiting for a dead-letter flush, and later requests that must stay behind them.
     pub deferred: DeferredRequests,
     /// Unused and exclusive queues that stay only for their dead letters. Clients know that these queues have ended, so
     /// `published` has no route to them.
     pub closed_queues: BTreeSet<QueueId>,
+    /// Tells the checkpoint task when a topology change has been committed.
     pub checkpoint: CheckpointTrigger,
     /// Changes whenever the topology may have other shovels, another migration or other global parameters.
     pub shovel_changes: watch::Sender<()>,
+    /// The virtual hosts' byte quotas, reconfigured when a virtual host or the migration changes.
     pub quotas: Arc<VhostQuotas>,
     /// Has the tasks that watch the topology.
     pub statistics: Arc<Statistics>,

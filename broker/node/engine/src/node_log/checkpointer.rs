@@ -35,17 +35,25 @@ use crate::node_log::log::CheckpointTrigger;
 
 /// The task that writes checkpoints.
 pub struct Checkpointer {
+    /// Wakes the task when a checkpoint is due, and counts the bytes written to the log.
     pub due: CheckpointTrigger,
     /// The minimum number of log bytes between two checkpoints.
     pub min_bytes: u64,
+    /// Provides the committed end of the log, the cluster membership and the followers' positions.
     pub consensus: Consensus,
+    /// Writes the checkpoint file and deletes obsolete segments.
     pub retention: Retention<FileDisk>,
+    /// Provides segment lengths for compaction planning.
     pub reader: LogReader<FileDisk>,
     /// Channels to the shards, indexed by shard number. The first is the metadata shard.
     pub signals: Vec<UnboundedSender<ShardSignal>>,
+    /// Messages that may not be in any snapshot yet, but whose segments must be retained.
     pub pending_links: Arc<Mutex<PendingLinks>>,
+    /// The records that the backup still needs, and its checkpoint requests.
     pub backup: BackupNeeds,
+    /// Reports free disk space, which limits compaction and the segments retained for followers and the backup.
     pub space: DiskMonitor,
+    /// Counts completed checkpoints.
     pub metrics: Metrics,
 }
 

@@ -80,6 +80,7 @@ pub struct CompactionSchedule {
 }
 
 impl CompactionSchedule {
+    /// Creates an idle schedule whose compactions each rewrite at most `max_bytes` of messages.
     pub fn new(compactor: Compactor, max_bytes: u64) -> Self {
         Self {
             planner: CompactionPlanner::default(),

@@ -32,11 +32,15 @@ use crate::node_log::repair::LogRepair;
 /// Writes compaction records.
 #[derive(Clone)]
 pub struct Compactor {
+    /// Appends the compaction records to the message log.
     pub log: LogHandle,
+    /// Reads the messages and verifies their checksums. Compaction skips corrupt ones instead of repairing them.
     pub repair: LogRepair,
     /// The channels to the shards with queues.
     pub shards: Vec<UnboundedSender<ShardSignal>>,
+    /// Provides the memory budget that compaction plans and records are charged to.
     pub alarms: Arc<Alarms>,
+    /// Counts the bytes that compaction writes.
     pub metrics: Metrics,
 }
 

@@ -31,6 +31,7 @@ struct LostMessages {
 }
 
 impl CorruptionReport {
+    /// Creates an empty report. Losses are counted in `metrics`, and `topology` provides the queue names.
     pub fn new(topology: Arc<ArcSwap<Topology>>, metrics: Metrics) -> Self {
         Self {
             topology,

@@ -75,16 +75,22 @@ impl LogReplay for LastMembers {
 
 /// A log that is open, but has no log thread yet.
 pub struct OpenedLog {
+    /// The log's files, recovered and ready for appending.
     pub log: Log<FileDisk>,
     /// The last record of each shard.
     pub last: BTreeMap<ShardId, RecordId>,
+    /// Size limits derived from the configuration, the volume size and the memory limit.
     pub bounds: LogSizes,
+    /// Reads and repairs records. As returned by [`open`], it has no other nodes to fetch copies from.
     pub repair: LogRepair,
 }
 
 /// Opens the log in the data directory and replays it into `replay`.
 ///
 /// Corrupt records are an error, unless `accepts_loss` is set or they are listed in `lost_parts`, in which case they are skipped.
+///
+/// # Errors
+/// Fails if [`volume`] fails, the log cannot be read or recovered, or a snapshot or record cannot be replayed.
 pub fn open(
     config: &Config,
     cluster_id: u128,
@@ -110,6 +116,9 @@ pub fn open(
 }
 
 /// Replays a log that doesn't belong to a running node into `replay`. Skips corrupt records if `accepts_loss` is set.
+///
+/// # Errors
+/// Fails if the log cannot be read or recovered, a snapshot cannot be decoded, or a record has an unknown format.
 pub fn replay_files<D: Disk>(
     disk: D,
     cluster_id: u128,
@@ -128,6 +137,9 @@ pub fn replay_files<D: Disk>(
 }
 
 /// Locks the log directory and returns log options sized for its volume.
+///
+/// # Errors
+/// Fails if the directory cannot be created or locked, or the volume size or memory limit cannot be read.
 pub fn volume(config: &Config, cluster_id: u128) -> anyhow::Result<(FileDisk, Options, LogSizes)> {
     let directory = config.data_dir.join("log");
     let disk = FileDisk::open(&directory)?;
@@ -424,23 +436,34 @@ impl CheckpointTrigger {
 
 /// The running log with its readers and monitors.
 pub struct NodeLog {
+    /// Owns the log thread and provides handles for appending records.
     pub writer: LogWriter,
+    /// Reads records, and repairs corrupt ones with copies from other nodes.
     pub repair: LogRepair,
+    /// Writes checkpoints and deletes obsolete segments.
     pub retention: Retention<FileDisk>,
     synced: SyncedEnd,
+    /// Is told which records are synced, and notifies the shards once they are committed.
     pub consensus: Consensus,
     shared_reads: SharedReads,
     loader: Loader,
+    /// Messages whose links some shards haven't applied yet. Checkpoints must retain their segments.
     pub pending_links: Arc<Mutex<PendingLinks>>,
+    /// Wakes the checkpoint task when the next checkpoint is due.
     pub checkpoint: CheckpointTrigger,
+    /// Measures free space on the log's volume and sets the disk alarm.
     pub space: DiskMonitor,
     /// Channels to the shards, indexed by shard number. The first is the metadata shard.
     pub signals: Vec<UnboundedSender<ShardSignal>>,
+    /// Size limits derived from the configuration, the volume size and the memory limit.
     pub bounds: LogSizes,
 }
 
 impl OpenedLog {
     /// Replays the log again, as a follower must when it becomes the leader.
+    ///
+    /// # Errors
+    /// Fails if the log cannot be synced or read, a snapshot cannot be decoded, or a record has an unknown format.
     pub fn replay(&mut self, replay: &mut impl LogReplay) -> anyhow::Result<()> {
         let mut replayer = Replayer::new(replay);
         self.log.replay(|found| replayer.add(found))?;
@@ -458,6 +481,9 @@ impl OpenedLog {
 
 impl NodeLog {
     /// Starts the log thread.
+    ///
+    /// # Errors
+    /// Fails if the thread cannot be spawned, or the first record of a new term cannot be queued.
     pub fn start(
         opened: OpenedLog,
         consensus: Consensus,

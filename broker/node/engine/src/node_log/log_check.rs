@@ -26,7 +26,9 @@ const STEP: u32 = 1 << 20;
 
 /// The log scrubber.
 pub struct LogCheck {
+    /// Checks each segment and repairs the corrupt records in it.
     pub repair: LogRepair,
+    /// Lists the segments to scrub, and verifies the checkpoint after each pass.
     pub retention: Retention<FileDisk>,
     /// Read rate limit. 0 disables scrubbing.
     pub bytes_per_second: u64,

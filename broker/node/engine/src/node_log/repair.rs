@@ -37,6 +37,7 @@ pub struct PlacedCommand {
 
 /// The result of reading a publish command from the log.
 pub enum StoredCommand {
+    /// A copy with a valid checksum, from the local log or from another node.
     Intact(PlacedCommand),
     /// The local copy is corrupt, and a node that may have another is unresponsive.
     Awaited,
@@ -87,6 +88,7 @@ pub struct LogRepair {
 }
 
 impl LogRepair {
+    /// Creates a repairer for the log behind `reader`. `others` is `None` if there are no nodes to fetch copies from.
     pub fn new(reader: LogReader<FileDisk>, others: Option<OtherNodes>) -> Self {
         Self {
             reader,
@@ -99,6 +101,7 @@ impl LogRepair {
         }
     }
 
+    /// Returns the underlying log reader, whose reads don't trigger repairs.
     pub fn reader(&self) -> &LogReader<FileDisk> {
         &self.reader
     }

@@ -40,13 +40,16 @@ pub struct PublishVolume {
     used_until: AtomicU64,
 }
 
-impl PublishVolumes {
-    pub fn new() -> Self {
+impl Default for PublishVolumes {
+    /// Creates an empty tracker. It holds a limited number of users and evicts the least recently used.
+    fn default() -> Self {
         Self {
             by_user: Mutex::new(lru_cache(PUBLISHING_USERS)),
         }
     }
+}
 
+impl PublishVolumes {
     /// Returns a user's publish volume, which is common to all their connections and outlives them.
     pub fn of_user(&self, user: &str, now: Instant) -> Arc<PublishVolume> {
         let user = Arc::from(user);
@@ -112,7 +115,7 @@ mod tests {
     #[test]
     fn user_with_few_publishes_stays_light() {
         let begin = Instant::now();
-        let volume = PublishVolumes::new().of_user("bob", begin);
+        let volume = PublishVolumes::default().of_user("bob", begin);
         for second in 0..100 {
             let now = begin + Duration::from_secs(second);
             volume.add(&publishes(1_000, 16), now);
@@ -123,7 +126,7 @@ mod tests {
     #[test]
     fn large_headers_fill_the_memory_too() {
         let begin = Instant::now();
-        let volume = PublishVolumes::new().of_user("bob", begin);
+        let volume = PublishVolumes::default().of_user("bob", begin);
         let with_stack_traces = Counts {
             received_head_bytes: 1_000 * 60_000,
             ..publishes(1_000, 0)
@@ -134,7 +137,7 @@ mod tests {
 
     #[test]
     fn user_who_fills_the_memory_is_not_light_after_a_reconnect() {
-        let volumes = PublishVolumes::new();
+        let volumes = PublishVolumes::default();
         let begin = Instant::now();
         volumes
             .of_user("bob", begin)

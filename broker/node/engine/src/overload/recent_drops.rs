@@ -28,8 +28,11 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Preserves drop times across restarts and leader changes.
 pub struct RecentDrops {
+    /// Holds the in-memory drop times that are persisted and restored.
     pub quotas: Arc<VhostQuotas>,
+    /// The current topology, which contains the stored drop times and tells which virtual hosts belong to tenants.
     pub topology: Arc<ArcSwap<Topology>>,
+    /// Writes the global parameter through the metadata task.
     pub metadata: MetadataHandle,
 }
 

@@ -44,12 +44,14 @@ pub struct VhostQuotas {
     due: Arc<Notify>,
     /// Messages that did not reach their queues, mostly because of a limit.
     pub dropped: DroppedMessages,
+    /// Clients that consume from work queues, and may therefore use the reserve of a full virtual host.
     pub workers: Workers,
 }
 
 /// One virtual host's quota and its usage. It is replaced when the limits change.
 #[derive(Debug)]
 pub struct VhostQuota {
+    /// The limits that were in effect when this quota was created.
     pub limits: VhostLimits,
     rate: Option<ByteRateLimiter>,
     stored: Mutex<StoredBytes>,
@@ -280,9 +282,13 @@ impl VhostQuota {
 
 /// Measures the queues of virtual hosts that have quotas.
 pub struct QuotaMeter {
+    /// The quotas to update with each measurement.
     pub quotas: Arc<VhostQuotas>,
+    /// The current topology, which provides each virtual host's limits and queues.
     pub topology: Arc<ArcSwap<Topology>>,
+    /// Notified when a virtual host's limits change, or when it becomes full or has space again.
     pub connections: Arc<Connections>,
+    /// Asks the shards for queue sizes.
     pub statistics: Arc<Statistics>,
 }
 

@@ -21,10 +21,13 @@ use crate::limits::{
 /// Why output couldn't be paged out.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 pub enum PageOutError {
+    /// Waiting for another connection's write timed out, or too many paged bytes are still unsynced.
     #[error("the disk is too slow for unread output")]
     DiskIsBehind,
+    /// The page would exceed the virtual host's share of the disk budget for output.
     #[error("unread output has used up its disk budget")]
     NoSpace,
+    /// The page could not be written to a page file.
     #[error("cannot write unread output to the disk")]
     WriteFailed,
 }
@@ -91,6 +94,9 @@ impl Drop for Space {
 
 impl Paging {
     /// Writes unsent bytes of a connection in `vhost` to disk.
+    ///
+    /// # Errors
+    /// Fails if the disk budget is used up, the disk is too slow, or the write fails. See [`PageOutError`].
     pub async fn page_out_output(
         &self,
         vhost: &str,

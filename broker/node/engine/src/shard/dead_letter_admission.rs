@@ -70,14 +70,17 @@ fn growth_allowance(demand: &Demand, level: MemoryLevel) -> u64 {
     }
     let end = level.watermark + level.hard_stop().saturating_sub(level.watermark) / 3;
     let headroom = end.saturating_sub(level.committed());
-    // Take only a fraction, because several intervals can pass before the next measurement.
-    let allowance = if level.committed() < level.watermark {
-        headroom / 4
-    } else {
-        headroom / 32
-    };
-    let multiplies = demand.is_repeated || demand.fanout_bytes >= LARGE_FANOUT_BYTES;
-    if multiplies {
+    let is_large_fanout = demand.fanout_bytes >= LARGE_FANOUT_BYTES;
+    if level.committed() < level.watermark {
+        // Only a large fan-out can outgrow the headroom before the next measurement raises the alarm.
+        return if is_large_fanout {
+            headroom / 4
+        } else {
+            u64::MAX
+        };
+    }
+    let allowance = headroom / 32;
+    if is_large_fanout || demand.is_repeated {
         allowance
     } else {
         allowance.max(MIN_GROWTH_BYTES)
@@ -149,8 +152,8 @@ mod tests {
             ..TRANSIENT
         };
         for (demand, expected) in [
-            (TRANSIENT, [146, 3, 1, 0]),
-            (repeated, [146, 3, 0, 0]),
+            (TRANSIENT, [1_000, 3, 1, 0]),
+            (repeated, [1_000, 3, 0, 0]),
             (fanout, [146, 3, 0, 0]),
             (LOGGED, [1_000; 4]),
         ] {

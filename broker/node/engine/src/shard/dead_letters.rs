@@ -1,6 +1,6 @@
 //! The task that moves dead letters and due delayed messages to their target queues.
 //!
-//! It routes each message as soon as it arrives, or [returns it](super::dead_letter_admission) to its source queue.
+//! It routes each message as soon as it arrives, or returns it to its source queue.
 //! Shards never wait for this task: their dead-letter credit bounds its channel.
 
 use std::sync::Arc;
@@ -28,12 +28,17 @@ use crate::overload::vhost_quotas::{Reservation, VhostQuotas};
 
 /// The parts of the node that the task uses.
 pub struct DeadLetterHandles {
+    /// The current topology, which messages are routed against.
     pub topology: Arc<ArcSwap<Topology>>,
     /// The shards' inboxes by shard number.
     pub shards: Vec<InboxSender>,
+    /// The registry through which shards send events. The task registers in it as [`ConnectionId::NODE`].
     pub connections: Arc<Connections>,
+    /// Reports memory usage, which decides whether a message can be routed now.
     pub alarms: Arc<Alarms>,
+    /// Reserves storage quota for routed messages, and records dropped ones.
     pub quotas: Arc<VhostQuotas>,
+    /// Receives the router's dead-letter counts.
     pub metrics: Metrics,
 }
 

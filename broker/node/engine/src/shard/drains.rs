@@ -80,6 +80,7 @@ pub enum DrainError {
 }
 
 impl Drains {
+    /// Creates a registry with no active drains. It reaches the shards through `statistics`.
     pub fn new(
         topology: Arc<ArcSwap<Topology>>,
         connections: Arc<Connections>,

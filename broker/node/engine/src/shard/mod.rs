@@ -99,26 +99,41 @@ pub struct ShardTask {
 
 /// The parts of a shard task that belong to this shard alone.
 pub struct ShardParts {
+    /// The shard's number, which tags its records in the message log.
     pub id: ShardId,
+    /// The state machine that holds the shard's queues.
     pub shard: Shard,
+    /// Sends the shard's entries to the log, and counts the uncommitted ones.
     pub entries: Entries,
+    /// Inputs from connections and other tasks. The task stops reading them while too much is waiting for the log.
     pub inputs: Inbox,
+    /// Log results and control requests, such as for a checkpoint. They take priority over `inputs`.
     pub signals: mpsc::UnboundedReceiver<ShardSignal>,
     /// Passes the results of queue deletions to the metadata task.
     pub deletions: Deletions,
+    /// Pages out messages to free memory. Unlike the other parts, it is shared by all shards.
     pub paging: Arc<Paging>,
 }
 
 /// The parts of the node that all shard tasks use.
 pub struct ShardHandles {
+    /// The current topology, used to look up queues when reporting dropped messages.
     pub topology: Arc<ArcSwap<Topology>>,
+    /// Tells the metadata task about unused queues.
     pub metadata: MetadataHandle,
+    /// Passes the shards' events to connections, and tracks the memory available for deliveries.
     pub connections: Arc<Connections>,
+    /// Provides the memory limit, the memory budget and the state of the resource alarms.
     pub alarms: Arc<Alarms>,
+    /// The queue clock, which timestamps entries and drives message expiry.
     pub clock: Clock,
+    /// The leader's total downtime, by which shards postpone their timeouts.
     pub downtime: Downtime,
+    /// Notified of shard activity, so that it can sample busy shards and wake watchers.
     pub statistics: Arc<Statistics>,
+    /// Records the commit latency of entries.
     pub metrics: Metrics,
+    /// Reports messages that queues drop because they are corrupt on disk.
     pub corruption: CorruptionReport,
     /// Counts the copies that queues of subscribers reject.
     pub quotas: Arc<VhostQuotas>,
@@ -127,6 +142,7 @@ pub struct ShardHandles {
 }
 
 impl ShardTask {
+    /// Assembles the task for a shard that writes to `log`. Call [`Self::run`] to start it.
     pub fn new(parts: ShardParts, log: &NodeLog, handles: &ShardHandles) -> Self {
         let ShardParts {
             id,

@@ -61,6 +61,7 @@ pub struct Statistics {
     pub queue_history: QueueHistory,
     probe: NodeProbe,
     metrics: Metrics,
+    /// Message counters of each exchange that has had traffic.
     pub exchanges: Exchanges,
     sessions: SessionCache,
 }

@@ -43,6 +43,8 @@ pub struct NodeReport {
 }
 
 impl NodeProbe {
+    /// Creates a probe for the log's volume. `disk_reserve` is the number of free bytes below which publishers are
+    /// blocked, and uptime is measured from `started`.
     pub fn new(
         retention: Retention<FileDisk>,
         disk_reserve: u64,

@@ -169,7 +169,7 @@ impl TlsReloader {
                 )
             }
         };
-        let failed = Arc::new(LogSampler::new());
+        let failed = Arc::new(LogSampler::default());
         let files = Self {
             amqps: ReloadableTls::new(&server_configs.amqps, config.login_from, &failed),
             // HTTP clients cannot log in with a certificate.

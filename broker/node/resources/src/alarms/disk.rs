@@ -46,6 +46,8 @@ pub struct DiskMonitor {
 }
 
 impl DiskMonitor {
+    /// Creates a monitor that raises the disk alarm when fewer than `reserve` bytes are free on the log's volume.
+    /// It doesn't take a measurement yet; call [`Self::measure`] for that.
     pub fn new(retention: Retention<FileDisk>, reserve: u64, alarms: Arc<Alarms>) -> Self {
         Self {
             retention,
@@ -146,6 +148,9 @@ impl DiskMonitor {
     }
 
     /// Returns the space available on every volume needed to commit. Blocks for one `statvfs`.
+    ///
+    /// # Errors
+    /// Fails if the free space on this node's volume can't be measured.
     pub fn common_space(&self) -> io::Result<Space> {
         let mut space = self.retention.space()?;
         if let Some((follower, level)) = self.follower_level() {

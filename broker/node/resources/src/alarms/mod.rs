@@ -148,6 +148,9 @@ impl Alarms {
         DiskLevel { free, reserve }
     }
 
+    /// Raises the memory alarm if `low` is true, and clears it otherwise. Subscribers are only notified of changes.
+    ///
+    /// With `hard_stop`, the node also stops reading from publishers while the alarm is active.
     pub fn set_memory(&self, low: bool, hard_stop: bool) {
         let level = self.memory();
         self.set.send_if_modified(|set| {

@@ -32,17 +32,21 @@ struct Count {
 pub struct Suppressed<K> {
     /// `None` for the shared count of the causes beyond the limit.
     pub cause: Option<K>,
+    /// Events suppressed since the previous call to [`LogSampler::take_suppressed`].
     pub count: u64,
 }
 
-impl<K: Hash + Eq> LogSampler<K> {
-    pub fn new() -> Self {
+impl<K: Hash + Eq> Default for LogSampler<K> {
+    /// Creates a sampler that hasn't seen any events. Its first sampling period starts now.
+    fn default() -> Self {
         Self(Mutex::new(State {
             by_cause: HashMap::new(),
             other_causes: 0,
         }))
     }
+}
 
+impl<K: Hash + Eq> LogSampler<K> {
     /// Returns true for the first `limit` events of a cause, which the caller logs. Counts the
     /// others.
     pub fn should_log(&self, cause: K, limit: u32) -> bool {
@@ -90,7 +94,7 @@ mod tests {
 
     #[test]
     fn first_events_of_a_cause_are_logged_and_others_counted() {
-        let sampler = LogSampler::new();
+        let sampler = LogSampler::default();
         let logged = (0..1_000).filter(|_| sampler.should_log("one", 60));
         assert_eq!(logged.count(), 60);
         assert!(sampler.should_log("other", 60), "causes are independent");
@@ -105,7 +109,7 @@ mod tests {
 
     #[test]
     fn causes_beyond_the_limit_share_one_count() {
-        let sampler = LogSampler::new();
+        let sampler = LogSampler::default();
         let logged = (0..=SAMPLED_CAUSES).filter(|number| sampler.should_log(*number, 1));
         assert_eq!(logged.count(), SAMPLED_CAUSES);
         let suppressed = Suppressed {

@@ -78,6 +78,7 @@ pub struct ByteRateLimiter {
 }
 
 impl ByteRateLimiter {
+    /// Creates a limiter for `per_second` bytes per second, with the full burst available. The rate must not be zero.
     pub fn new(per_second: u64, now: Instant) -> Self {
         Self {
             per_second,
@@ -89,7 +90,7 @@ impl ByteRateLimiter {
     /// wait.
     ///
     /// One read may exceed the rest of the burst. The excess delays the next read by at most
-    /// [`MAX_DEBT`].
+    /// `MAX_DEBT`.
     pub fn consume(&self, bytes: usize, now: Instant) -> Option<Instant> {
         let mut used_until = self.used_until.lock();
         let duration = Duration::from_secs_f64(bytes as f64 / self.per_second as f64);

@@ -127,10 +127,12 @@ impl Logins {
         }
     }
 
+    /// Returns the number of accepted logins across all protocols.
     pub fn succeeded(&self) -> u64 {
         self.amqp.succeeded.get() + self.http.succeeded.get()
     }
 
+    /// Returns the number of refused logins across all protocols.
     pub fn failed(&self) -> u64 {
         self.amqp.failed.get() + self.http.failed.get()
     }
@@ -367,6 +369,8 @@ impl Metrics {
         self.traffic.read()
     }
 
+    /// Returns a non-cumulative histogram of published message body sizes. [`MESSAGE_SIZES`] gives each bucket's
+    /// inclusive upper bound in bytes, and the last bucket counts all larger messages.
     pub fn message_sizes(&self) -> [u64; MESSAGE_SIZES.len() + 1] {
         self.traffic.sizes()
     }

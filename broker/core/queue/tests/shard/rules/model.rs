@@ -393,9 +393,6 @@ impl Model {
         }) {
             self.turns += 1;
             self.messages[at].state = State::Waiting(self.turns, reason);
-            if self.settings.dead_lettering != DeadLettering::AtLeastOnce {
-                self.dead_letter(at, reason);
-            }
         }
         while self.has_room()
             && let Some((at, reason)) = self.first_in_turn(|_, state| match state {

@@ -87,13 +87,13 @@ fn dead_letters_without_room_to_grow_wait_in_their_queues() {
     node.dead_letter(queues[1], 1, DeadLetterReason::Expired, &copy);
     let output = node.take_output();
     assert!(output.sent.is_empty());
-    assert_eq!(output.settled, [(queues[1], 1, Settlement::Return)]);
+    assert_eq!(output.settled, [(queues[1], 1, Settlement::Requeue)]);
     node.has_room = |_| false;
     node.dead_letter(queues[0], 2, DeadLetterReason::Expired, &plain("", "one"));
     let output = node.take_output();
     assert_eq!(
         output.settled,
-        [(queues[0], 2, Settlement::Return)],
+        [(queues[0], 2, Settlement::Requeue)],
         "the queue retries later"
     );
     node.has_room = |_| true;
@@ -107,7 +107,7 @@ fn x_death_counts_as_growth_only_when_it_gets_an_entry() {
     let work = node.queue("work", &[("x-dead-letter-exchange", "")]);
     node.has_room = |_| false;
     node.dead_letter(work, 1, DeadLetterReason::Rejected, &plain("", "work"));
-    assert_eq!(node.take_output().settled, [(work, 1, Settlement::Return)]);
+    assert_eq!(node.take_output().settled, [(work, 1, Settlement::Requeue)]);
     node.has_room = |demand| (100..1_000).contains(&demand.stored_growth);
     let (again, _) = node.route_one(work, DeadLetterReason::Rejected, &plain("", "work"));
     node.has_room = |demand| demand.stored_growth == 0 && demand.memory_growth == 0;
