@@ -466,6 +466,7 @@ impl Consumers {
     }
 
     /// Returns the number and no-ack flag of the next consumer that can take a message.
+    #[inline]
     pub(super) fn next(&mut self) -> Option<(u32, bool)> {
         match self.dispatch_mode {
             DispatchMode::RoundRobin | DispatchMode::Readers => self.next_in_turn(),
@@ -535,6 +536,7 @@ impl Consumers {
     }
 
     /// Records a delivery of `bytes` to the consumer and returns its key.
+    #[inline]
     pub(super) fn record_delivery(&mut self, number: u32, bytes: usize) -> ConsumerKey {
         let holder = self.entries.get_mut(number).expect(HAS_ENTRY);
         let key = holder.key;

@@ -131,6 +131,7 @@ impl<'a> MessageSource<'a> {
     }
 
     /// Returns the message for `body`, or `None` if it is corrupt on disk.
+    #[inline]
     pub(super) fn message(&mut self, body: Body) -> Option<Message> {
         match body {
             Body::Memory(message) => Some(message),
@@ -223,6 +224,7 @@ impl DeliveredCounts {
 }
 
 impl Recipient for RoundRobinRecipient<'_, '_> {
+    #[inline]
     fn next(&mut self, bytes: u32, logged: Option<(Location, u64)>) -> Option<AckMode> {
         // Taking a message from the line may add a busy key. Due messages already own theirs, so they are exempt from
         // the limit.
@@ -342,6 +344,7 @@ pub(super) struct GetRecipient<'a, 's> {
 }
 
 impl Recipient for GetRecipient<'_, '_> {
+    #[inline]
     fn next(&mut self, bytes: u32, logged: Option<(Location, u64)>) -> Option<AckMode> {
         let ack_mode = self.ack_mode.take()?;
         if !self.source.reserve(bytes, MemoryPurpose::Delivery) {

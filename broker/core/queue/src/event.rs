@@ -188,6 +188,7 @@ impl ShardOutput {
         core::mem::take(&mut self.events)
     }
 
+    #[inline]
     pub(super) fn send(&mut self, connection: ConnectionId, event: Event) {
         if self
             .events

@@ -478,6 +478,7 @@ impl PriorityStore {
     }
 
     /// Returns the store of a priority and adds it if there is none.
+    #[inline]
     fn level(&mut self, priority: u8) -> &mut Store {
         if self.base.priority() == priority {
             return &mut self.base;

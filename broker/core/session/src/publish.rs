@@ -24,7 +24,7 @@ use super::{
     ChannelCounters, Origin, Session, SessionContext, SessionOutput, SpaceAnswer, SpaceRequest,
 };
 use crate::limits::{BODY_GROWTH, UNFINISHED_BYTES};
-use crate::shard_inputs::{Parts, Payload, split_into_batches};
+use crate::shard_inputs::{Parts, Payload, batch_kind, split_into_batches};
 
 /// A message that is being received. A body in a single frame needs no buffer.
 #[derive(Debug, Default)]
@@ -817,6 +817,16 @@ impl<'a> PublishedMessage<'a> {
         }
         let payload = out.shards.payload(parts, routes.len());
         let has_subscribers = routes.own_len() < routes.len();
+        // Most messages go to one queue, which needs no grouping by shard and batch kind.
+        if let [route] = routes.as_slice()
+            && !has_subscribers
+        {
+            let kind = batch_kind(route.logging, content.persistent);
+            let queue = core::iter::once(route.queue);
+            out.shards
+                .publish(route.shard, kind, queue, &payload, receipt);
+            return 1;
+        }
         routes
             .by_shard()
             .map(|routes| {

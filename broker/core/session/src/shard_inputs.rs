@@ -57,7 +57,9 @@ impl OpenBatch {
     }
 }
 
-fn batch_kind(logging: Logging, persistent: bool) -> BatchKind {
+/// Returns the kind of batch for a publish to a queue.
+#[inline]
+pub(crate) fn batch_kind(logging: Logging, persistent: bool) -> BatchKind {
     match logging {
         Logging::Nothing => BatchKind::Transient,
         Logging::Persistent if !persistent => BatchKind::BehindLogged,
@@ -332,6 +334,7 @@ impl ShardInputs {
 
 impl InputList {
     /// Returns the open batch, or a new one if the kind differs or the batch is full.
+    #[inline]
     fn batch(&mut self, kind: BatchKind, capacity: usize) -> &mut OpenBatch {
         if self
             .open

@@ -66,6 +66,7 @@ impl Message {
 
     /// Extracts the message from the publish at offset `from` in `commands`. The exchange name must
     /// already have been validated.
+    #[inline]
     pub fn within(commands: &Bytes, from: usize, publish: &Publish<'_>) -> Self {
         let message = publish.message();
         Self {
@@ -143,12 +144,17 @@ impl Message {
     }
 
     /// Exchange to which the message was published.
+    #[inline]
     pub fn exchange(&self) -> &str {
+        if self.exchange_len == 0 {
+            return "";
+        }
         // Already validated by the session or the log reader.
         core::str::from_utf8(&self.parts()[..usize::from(self.exchange_len)]).unwrap_or_default()
     }
 
     /// The routing key, which can be up to 65,535 bytes long and need not be valid UTF-8.
+    #[inline]
     pub fn routing_key(&self) -> &[u8] {
         &self.parts()[usize::from(self.exchange_len)..self.names_len()]
     }
@@ -161,12 +167,14 @@ impl Message {
     }
 
     /// Payload of the content header frame.
+    #[inline]
     pub fn header(&self) -> &[u8] {
         let start = self.names_len();
         &self.parts()[start..start + self.header_len as usize]
     }
 
     /// The body.
+    #[inline]
     pub fn body(&self) -> &[u8] {
         &self.parts()[self.names_len() + self.header_len as usize..]
     }
@@ -177,6 +185,7 @@ impl Message {
     }
 
     /// Extra data, such as the message's properties in another protocol's format.
+    #[inline]
     pub fn extensions(&self) -> Extensions<'_> {
         if self.marks & EXTENSIONS == 0 {
             return Extensions::default();
@@ -191,6 +200,7 @@ impl Message {
     }
 
     /// Size in bytes, including the body.
+    #[inline]
     pub fn size(&self) -> usize {
         self.bytes.len()
     }
@@ -205,6 +215,7 @@ impl Message {
         parts
     }
 
+    #[inline]
     fn names_len(&self) -> usize {
         usize::from(self.exchange_len) + usize::from(self.routing_key_len)
     }

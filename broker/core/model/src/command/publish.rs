@@ -74,6 +74,7 @@ impl PublishNumber {
         out.extend_from_slice(&self.number.to_le_bytes());
     }
 
+    #[inline]
     pub(super) fn decode(bytes: &mut &[u8]) -> Result<Self, EntryError> {
         Ok(Self {
             publisher: take(bytes).map(u128::from_le_bytes)?,
@@ -119,6 +120,7 @@ const HAS_NUMBER: u8 = 1 << 7;
 
 impl<'a> Attributes<'a> {
     /// Returns a bitmask of the attributes that are present.
+    #[inline]
     fn flags(&self) -> u8 {
         bit_if(HAS_EXPIRATION, self.expiration.is_some())
             | bit_if(HAS_PRIORITY, self.priority.is_some())
@@ -157,6 +159,7 @@ impl<'a> Attributes<'a> {
 
     /// Decodes the attributes selected by `flags` and advances `bytes` past them. Does not decode
     /// the extensions that follow.
+    #[inline]
     fn decode(flags: u8, bytes: &mut &'a [u8]) -> Result<Self, EntryError> {
         let has = |bit: u8| flags & bit != 0;
         Ok(Self {
@@ -210,19 +213,23 @@ pub struct PublishHead<'a> {
 
 impl PublishHead<'_> {
     /// Appends the head of a publish addressed to `queues`.
+    #[inline]
     pub fn encode(&self, queues: impl Iterator<Item = QueueId>, out: &mut Vec<u8>) {
         let extensions = self.attributes.extensions;
+        let attribute_flags = self.attributes.flags();
         out.extend_from_slice(&[
             PUBLISH,
             bit_if(HAS_EXTENSIONS, !extensions.is_empty()),
-            self.attributes.flags(),
+            attribute_flags,
             self.exchange_len,
         ]);
         put_varint(self.routing_key_len.into(), out);
         put_varint(self.header_len.into(), out);
         put_varint(self.body_len.into(), out);
         encode_queues(queues, out);
-        self.attributes.encode(out);
+        if attribute_flags != 0 {
+            self.attributes.encode(out);
+        }
         if !extensions.is_empty() {
             extensions.encode(out);
         }
@@ -230,6 +237,7 @@ impl PublishHead<'_> {
 }
 
 /// Appends the number of `queues`, and their ids.
+#[inline]
 fn encode_queues(queues: impl Iterator<Item = QueueId>, out: &mut Vec<u8>) {
     let count_at = out.len();
     out.push(0);
@@ -308,14 +316,20 @@ fn take_link(bytes: &mut &[u8], body_len: u32) -> Result<Location, EntryError> {
     Ok(stored)
 }
 
-/// Decodes a length or a count.
 #[inline]
 fn take_len(bytes: &mut &[u8]) -> Result<u32, EntryError> {
-    // Fast path: most lengths fit in one byte.
-    if let [len @ ..0x80, rest @ ..] = *bytes {
-        *bytes = rest;
-        return Ok(u32::from(*len));
-    }
+    // Each message has four lengths, and nearly all of them fit into one or two bytes.
+    let (len, rest) = match *bytes {
+        [len @ ..0x80, rest @ ..] => (u32::from(*len), rest),
+        [low, high @ ..0x80, rest @ ..] => (u32::from(low & 0x7f) | u32::from(*high) << 7, rest),
+        _ => return take_long_len(bytes),
+    };
+    *bytes = rest;
+    Ok(len)
+}
+
+#[cold]
+fn take_long_len(bytes: &mut &[u8]) -> Result<u32, EntryError> {
     let len = take_varint(bytes).ok_or(EntryError::Truncated)?;
     u32::try_from(len).map_err(|_| EntryError::Message)
 }
@@ -350,6 +364,7 @@ impl<'a> Publish<'a> {
     ///
     /// # Errors
     /// Returns an error if `bytes` starts with another command, is invalid or ends early.
+    #[inline]
     pub fn decode(bytes: &'a [u8]) -> Result<Self, EntryError> {
         let mut rest = bytes;
         let [kind, flags, attributes, exchange_len] = take(&mut rest)?;
@@ -492,6 +507,7 @@ impl<'a> Publish<'a> {
     }
 
     /// Returns the location of the command that contains the message, if this one is a [`Link`].
+    #[inline]
     pub fn link(&self) -> Option<Location> {
         if !self.has_flag(IS_LINK) {
             return None;
@@ -512,6 +528,7 @@ impl<'a> Publish<'a> {
     }
 
     /// Returns true if [`Self::message`] begins with extensions.
+    #[inline]
     pub(crate) fn has_extensions(&self) -> bool {
         self.has_flag(HAS_EXTENSIONS)
     }
@@ -533,6 +550,7 @@ impl<'a> Publish<'a> {
     }
 
     /// Returns the target queue if there is exactly one.
+    #[inline]
     pub fn only_queue(&self) -> Option<QueueId> {
         let mut queues = self.queues();
         let first = queues.next()?;
@@ -544,6 +562,7 @@ impl<'a> Publish<'a> {
 
     /// Returns the range of the command that contains extensions, exchange name, routing key, content
     /// header and body.
+    #[inline]
     pub(crate) fn message(&self) -> Range<usize> {
         self.message_start..self.message_end()
     }
@@ -561,11 +580,13 @@ impl<'a> Publish<'a> {
     }
 
     /// Returns true for a dead letter.
+    #[inline]
     pub(crate) fn is_dead_letter(&self) -> bool {
         self.bytes[ATTRIBUTES_AT] & IS_DEAD_LETTER != 0
     }
 
     /// See [`Attributes::doublings`].
+    #[inline]
     pub(crate) fn doublings(&self) -> u8 {
         if self.bytes[ATTRIBUTES_AT] & HAS_DOUBLINGS == 0 {
             return 0;

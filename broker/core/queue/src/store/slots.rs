@@ -104,6 +104,7 @@ impl Slots {
     }
 
     /// Returns the slots for modification, unpacking them if necessary.
+    #[inline]
     pub(super) fn to_mut(&mut self) -> &mut Vec<Slot> {
         if let Some(packed) = self.packed.take() {
             let slots = (0..packed.slots.len()).map(|index| packed.unpack(index));
