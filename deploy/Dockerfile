@@ -6,11 +6,11 @@
 # public CA certificates, which the broker needs to connect to token issuers. `make image` reads the settings of both images
 # from here. deploy/alpine has the image with a shell, which replaces that of RabbitMQ.
 
-FROM rust:1.95.0-slim-bookworm AS build
+FROM rust:1.100.1-slim-bookworm AS build
 # The image has a C compiler. The allocator also needs make.
 RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates libcap2-bin make && rm -rf /var/lib/apt/lists/*
 # The image's own toolchain. rust-toolchain.toml would install components that only developers need.
-ENV RUSTUP_TOOLCHAIN=1.95.0
+ENV RUSTUP_TOOLCHAIN=1.100.1
 WORKDIR /src
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \

@@ -16,7 +16,7 @@ jobs:
     timeout-minutes: 90
     # The tests start Kubernetes as processes, which needs control groups and network namespaces.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged
     steps:
       - uses: actions/checkout@v5
@@ -35,7 +35,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --user 1001
     steps:
       - uses: actions/checkout@v5

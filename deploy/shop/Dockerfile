@@ -1,16 +1,14 @@
 # Builds a single image containing all the shop's services. Run in this directory:
 #   docker build -t warrenmq/shop:example .
 
-FROM debian:bookworm-slim AS build
-RUN apt-get update && apt-get install --yes --no-install-recommends default-jdk-headless maven python3-pip
-WORKDIR /src
-COPY . .
-RUN mvn --quiet --batch-mode -f warehouse package && \
-    pip install --target /shop --requirement requirements.txt && \
-    cp ./*.py warehouse/target/warehouse.jar /shop
+FROM maven:3-eclipse-temurin-25 AS build
+COPY warehouse /src
+RUN mvn --quiet --batch-mode -f /src package
 
-FROM debian:bookworm-slim
-RUN apt-get update && apt-get install --yes --no-install-recommends default-jre-headless python3 tzdata && rm -rf /var/lib/apt/lists/*
-COPY --from=build /shop /shop
-ENV PYTHONPATH=/shop PYTHONUNBUFFERED=1
+FROM python:3.15-slim
+COPY --from=eclipse-temurin:25-jre /opt/java/openjdk /opt/java
+COPY --from=build /src/target/warehouse.jar /shop/
+COPY requirements.txt *.py /shop/
+RUN pip install --no-cache-dir --requirement /shop/requirements.txt
+ENV PATH=/opt/java/bin:$PATH PYTHONPATH=/shop PYTHONUNBUFFERED=1
 USER 65532:65532

@@ -78,7 +78,7 @@ if [ "$mode" != --local ]; then
   if installed kind && docker version >/dev/null 2>&1; then
     check_kind
   elif ! can_run_kubernetes_as_processes; then
-    echo "Kubernetes needs either Docker and kind, or root and Go 1.26 on Debian or Ubuntu."
+    echo "Kubernetes needs either Docker and kind, or root and Go 1.27 on Debian or Ubuntu."
     echo "Neither is available, so the demo will show the failover with local processes."
     mode=--local
   elif ! installed micromamba && ! installed mamba && ! installed conda; then

@@ -1,5 +1,5 @@
 name: Set up the tests
-description: Adds Go, micromamba and the cache of the tests to a container with Rust. The tests install everything else.
+description: Adds Go, Java, micromamba and the cache of the tests to a container with Rust. The tests install everything else.
 
 inputs:
   cache:
@@ -11,8 +11,12 @@ runs:
   steps:
     - uses: actions/setup-go@v6
       with:
-        go-version: "1.26"
+        go-version: "1.27"
         cache: false
+    - uses: actions/setup-java@v5
+      with:
+        distribution: temurin
+        java-version: "25"
     - uses: mamba-org/setup-micromamba@v2
       with:
         init-shell: none

@@ -154,7 +154,7 @@ fn checkpoint(disk: &FaultyDisk, replay_from: LogEnd) -> Vec<Recovered> {
 /// checksums.
 fn change_checkpoint(disk: &FaultyDisk, changes: &[u8]) {
     let mut bytes = disk.contents(CHECKPOINT).expect("a checkpoint");
-    for change in changes.chunks_exact(3) {
+    for change in changes.as_chunks::<3>().0 {
         let at = usize::from(u16::from_le_bytes([change[0], change[1]])) % bytes.len();
         bytes[at] ^= change[2];
     }
@@ -199,7 +199,7 @@ fn change_files(disk: &FaultyDisk, changes: &[u8]) {
     let mut files: Vec<Vec<u8>> = (0..SEGMENTS)
         .map(|seq| disk.contents(&file_name(seq)).expect("three segments"))
         .collect();
-    for change in changes.chunks_exact(3) {
+    for change in changes.as_chunks::<3>().0 {
         let place = usize::from(u16::from_le_bytes([change[0], change[1]]));
         let file = &mut files[place / SEGMENT_LEN as usize % SEGMENTS as usize];
         let at = place % SEGMENT_LEN as usize;

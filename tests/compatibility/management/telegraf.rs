@@ -28,7 +28,7 @@ pub(crate) const SUITE: Suite = Suite {
     run: |run| cases_of(&mut Command::new(run.directory.join("telegraf"))),
 };
 
-const MODULE: &str = "module telegraf\n\ngo 1.25\n\nrequire (\n\tgithub.com/influxdata/telegraf v1.37.2\n\
+const MODULE: &str = "module telegraf\n\ngo 1.27\n\nrequire (\n\tgithub.com/influxdata/telegraf v1.37.2\n\
                       \tgithub.com/rabbitmq/amqp091-go v1.10.0\n)\n";
 const PROGRAM: &str = include_str!("programs/telegraf.go");
 

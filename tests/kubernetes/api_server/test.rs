@@ -3,8 +3,6 @@
 //! Each test has its own namespace. The broker image cannot be pulled, because these tests need no
 //! running broker.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
-
 mod certificates;
 mod consumers;
 mod day_two;

@@ -1,7 +1,5 @@
 //! Renders the chart with Helm, compares it with the files in `operator/tests/objects/`, and tries invalid values.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
-
 use std::fs;
 use std::process::{Command, Output};
 

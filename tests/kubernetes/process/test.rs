@@ -1,8 +1,6 @@
 //! Runs the operator as a process that reaches a real API server through a proxy. The proxy counts
 //! requests and can let them fail. KUBECONFIG selects the cluster.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
-
 mod drift;
 mod election;
 #[path = "../api_server/kubernetes.rs"]

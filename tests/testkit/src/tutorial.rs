@@ -141,7 +141,7 @@ impl Tutorial {
     fn blocks(&self) -> Vec<(&str, &str, &str)> {
         let parts: Vec<&str> = self.markdown.split("```").collect();
         let mut blocks = Vec::new();
-        for pair in parts.chunks_exact(2) {
+        for pair in parts.as_chunks::<2>().0 {
             let (language, content) = pair[1].split_once('\n').unwrap_or_default();
             blocks.push((pair[0], language, content));
         }

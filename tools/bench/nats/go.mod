@@ -1,6 +1,6 @@
 module warrenmq.dev/tools/nats-load
 
-go 1.26.0
+go 1.27.0
 
 tool github.com/nats-io/nats-server/v2
 

@@ -2,7 +2,7 @@
 // the versions are the newest of each that agree on Kubernetes 0.36 and gRPC 1.80.
 module warrenmq.dev/tests/cluster/programs
 
-go 1.26.3
+go 1.27.0
 
 godebug default=go1.26
 

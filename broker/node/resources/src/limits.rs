@@ -21,7 +21,7 @@ pub(crate) const MEMORY_FILL_BYTES: u64 = 1 << 30;
 /// The memory limit is reread after this many memory measurements, in case the pod was resized.
 pub const MEASUREMENTS_PER_LIMIT_READ: u32 = 40;
 
-/// Source addresses or users whose failures are counted separately in each [`LOG_SAMPLE_INTERVAL`].
+/// Source addresses or users whose failures are counted separately in each sampling interval.
 /// Any others go into a single combined count.
 pub const SAMPLED_CAUSES: usize = 1_000;
 

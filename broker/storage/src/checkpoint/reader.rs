@@ -235,14 +235,14 @@ fn decode_head(body: &[u8]) -> Option<Head> {
         lost_segments: u32_at(body, 44),
         terms: BTreeMap::new(),
     };
-    for term in terms.chunks_exact(TERM_LEN) {
+    for term in terms.as_chunks::<TERM_LEN>().0 {
         let start = LogPoint {
             segment: u32_at(term, 0),
             offset: u32_at(term, 4),
         };
         head.terms.insert(start, u64_at(term, 8));
     }
-    for segment in retained.chunks_exact(RETAINED_LEN) {
+    for segment in retained.as_chunks::<RETAINED_LEN>().0 {
         let seq = u32_at(segment, 0);
         let epoch = u64_at(segment, 4);
         head.retained.insert(seq, epoch);

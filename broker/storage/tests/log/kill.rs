@@ -65,7 +65,7 @@ fn append_until_killed(directory: &Path) {
     .unwrap();
     let writer = LogWriter::spawn_bounded(log, Printer { synced }, QUEUE_BYTES_MAX).unwrap();
     let handle = writer.handle();
-    for index in synced as u64.. {
+    for index in synced as u64..u64::MAX {
         handle.append(record(&numbered(index))).unwrap();
     }
 }

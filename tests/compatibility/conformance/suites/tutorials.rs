@@ -48,7 +48,7 @@ pub(crate) const RUST: Suite = Suite {
 };
 
 const GO_MODULE: &str =
-    "module tutorials\n\ngo 1.22\n\nrequire github.com/rabbitmq/amqp091-go v1.14.0\n";
+    "module tutorials\n\ngo 1.27\n\nrequire github.com/rabbitmq/amqp091-go v1.14.0\n";
 const GO_PROGRAM: &str = include_str!("../programs/tutorials.go");
 const RUST_MANIFEST: &str = include_str!("../programs/lapin/Cargo.toml");
 const RUST_PROGRAM: &str = include_str!("../programs/lapin/src/main.rs");

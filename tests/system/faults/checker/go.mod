@@ -1,5 +1,5 @@
 module warrenmq.dev/tests/checker
 
-go 1.26.0
+go 1.27.0
 
 require github.com/anishathalye/porcupine v1.3.1

@@ -28,7 +28,7 @@ const CA_VARIABLE: &str = "SSL_CERT_FILE";
 const CONTAINER: &str = "python";
 
 /// Version of pika on this machine. Pods use Debian's version.
-const PIKA: &str = "pika==1.3.2";
+const PIKA: &str = "pika==1.5.2";
 
 /// A Python program to run.
 #[derive(Debug, Clone, Copy)]

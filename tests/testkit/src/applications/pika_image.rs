@@ -39,8 +39,8 @@ pub fn archive() -> Result<PathBuf> {
 
 /// Recipe for Docker.
 const DOCKERFILE: &str = "\
-FROM python:3.13-slim
-RUN pip install --no-cache-dir pika==1.3.2
+FROM python:3.15-slim
+RUN pip install --no-cache-dir pika==1.5.2
 ENV PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
 USER 65532:65532
 ENTRYPOINT [\"python3\"]

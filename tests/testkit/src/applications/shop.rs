@@ -10,8 +10,8 @@ use warren_images::{Configuration, Image};
 use crate::applications::debian::unpack_packages;
 use crate::cache::{Lock, cache_directory};
 use crate::command::{output_of, tail};
-use crate::machine::packages::install_missing;
 use crate::release::workspace;
+use crate::third_party::java;
 
 /// Name of the image in the shop's manifests.
 const IMAGE: &str = "warrenmq/shop:example";
@@ -23,7 +23,7 @@ const IMAGE: &str = "warrenmq/shop:example";
 /// # Errors
 /// A tool or a package cannot be installed, or the warehouse does not compile.
 pub fn build(directory: &Path) -> Result<PathBuf> {
-    install_missing(&[("javac", "default-jdk-headless"), ("mvn", "maven")])?;
+    java::install_tools()?;
     let source = workspace().join("deploy/shop/.");
     output_of(Command::new("cp").arg("-R").arg(source).arg(directory))?;
     output_of(
@@ -57,7 +57,8 @@ pub fn write_image(archive: &Path) -> Result<()> {
     let root = directory.path().join("root");
     let source = directory.path().join("source");
     let python = build(&source)?;
-    unpack_packages(&["default-jre-headless", "python3", "tzdata"], &root)?;
+    unpack_packages(&["python3", "tzdata"], &root)?;
+    java::add_runtime(&root)?;
     let shop = root.join("shop");
     output_of(
         install_requirements(&python, &source)
@@ -71,7 +72,7 @@ pub fn write_image(archive: &Path) -> Result<()> {
             .current_dir(&source),
     )?;
     let env = [
-        "PATH=/usr/bin:/usr/lib/jvm/default-java/bin",
+        "PATH=/usr/bin:/opt/java/bin",
         "PYTHONPATH=/shop",
         "PYTHONUNBUFFERED=1",
     ];

@@ -19,7 +19,7 @@ use crate::machine::reserved_port::ReservedPort;
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 
 /// The npm package that checks accessibility.
-const AXE: &str = "axe-core@4.14.1";
+const AXE: &str = "axe-core@4.14.2";
 
 /// A browser with one tab. Dropping the value ends it.
 #[derive(Debug)]

@@ -194,7 +194,7 @@ impl World {
             let before = commands.len();
             let filter = [value];
             let attributes = Attributes {
-                filter: Some(&filter[..]).filter(|_| value > 0),
+                filter: (value > 0).then_some(&filter[..]),
                 ..Attributes::default()
             };
             let queues = if both {

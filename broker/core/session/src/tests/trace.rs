@@ -333,7 +333,7 @@ fn rejected_publish_span_has_its_outcome() {
         ..BasicProperties::default()
     };
     broker.publish_with(ME, to_queue("full"), &properties, "body");
-    let told: Vec<_> = broker.clients[ME].output.traces.drain(..).collect();
+    let told = core::mem::take(&mut broker.clients[ME].output.traces);
     assert_eq!(
         told[1],
         TraceEvent::Ended {
@@ -373,7 +373,7 @@ fn span_hides_the_reply_key() {
         "body",
     );
     broker.send(ME, 1, get("q", true));
-    let told: Vec<_> = broker.clients[ME].output.traces.drain(..).collect();
+    let told = core::mem::take(&mut broker.clients[ME].output.traces);
     let keys = told.iter().filter_map(|event| match event {
         TraceEvent::Begun { message, .. } => Some(message.routing_key.as_str()),
         _ => None,

@@ -5,7 +5,7 @@
 //! publisher waits for a sync. A shard stops accepting inputs only while the disk is so far behind
 //! that the kernel's buffers would use the memory instead.
 //!
-//! [`mod@file`] describes the format and lifetime of the page files, which also hold the `output`
+//! `file` describes the format and lifetime of the page files, which also hold the `output`
 //! of busy consumers.
 
 mod file;

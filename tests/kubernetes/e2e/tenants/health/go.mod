@@ -1,7 +1,7 @@
 // The versions are those of the test cluster's programs, whose compiled packages Go reuses.
 module warrenmq.dev/tests/health
 
-go 1.26.3
+go 1.27.0
 
 require (
 	github.com/fluxcd/cli-utils v1.2.1

@@ -27,7 +27,7 @@ pub const PROGRAMS: [(&str, &[&str]); 3] = [
     (
         "java",
         &[
-            "/usr/lib/jvm/default-java/bin/java",
+            "/opt/java/bin/java",
             "-cp",
             "/clients/jars/*:/clients",
             "Client",
@@ -36,16 +36,15 @@ pub const PROGRAMS: [(&str, &[&str]); 3] = [
     ("go", &["/clients/client"]),
 ];
 
-const PACKAGES: [&str; 2] = ["nodejs", "default-jre-headless"];
 /// The client for Node, with its version.
-pub const NODE_PACKAGE: &str = "amqplib@2.3.1";
+pub const NODE_PACKAGE: &str = "amqplib@2.4.6";
 const NODE_PROGRAM: &str = include_str!("client.mjs");
 const JAVA_POM: &str =
     include_str!("../../../../compatibility/conformance/programs/java/client.xml");
 const JAVA_PROGRAM: &str = include_str!("Client.java");
 /// The `go.mod` of a program with RabbitMQ's client for Go.
 pub const GO_MODULE: &str =
-    "module client\n\ngo 1.22\n\nrequire github.com/rabbitmq/amqp091-go v1.14.0\n";
+    "module client\n\ngo 1.27\n\nrequire github.com/rabbitmq/amqp091-go v1.17.0\n";
 const GO_PROGRAM: &str = include_str!("client.go");
 
 /// Returns the archive in the cache. Builds it in about two minutes if it is missing or outdated.
@@ -72,8 +71,9 @@ pub fn archive() -> Result<PathBuf> {
     if !std::fs::read_to_string(&marker).is_ok_and(|built| built == recipe) {
         eprintln!("making the image {NAME}");
         let root = directory.join("root");
-        unpack_packages(&PACKAGES, &root)?;
+        unpack_packages(&["nodejs"], &root)?;
         install_clients(&root.join("clients"))?;
+        java::add_runtime(&root)?;
         Image::of_tree(NAME, &root, Configuration::default())?.write(&archive)?;
         remove_if_there(&root)?;
         std::fs::write(&marker, recipe).context("write the recipe of the image")?;
