@@ -28,7 +28,7 @@ impl Broker {
     /// leads. Drop the future to stop a follower.
     ///
     /// # Errors
-    /// The definitions are invalid, the data directory is in use or damaged, or an address cannot be
+    /// The definitions are invalid, the data directory is in use or corrupt, or an address cannot be
     /// bound. [`MustRestart`] after a restore has filled the data directory.
     pub(crate) async fn start(sources: Sources, config: Config) -> anyhow::Result<Self> {
         let mut startup = Startup::prepare(sources, config.clone())?;

@@ -1,4 +1,4 @@
-//! Objects are deleted, damaged and withheld at random while brokers restart. No restore may return other messages than those of
+//! Objects are deleted, corrupted and withheld at random while brokers restart. No restore may return other messages than those of
 //! its moment, and `list`, `verify` and the status must agree with the restores.
 
 use std::collections::BTreeSet;
@@ -143,7 +143,7 @@ pub(crate) fn is_listed(listed: &Value, time: Timestamp) -> bool {
     period.contains(&at) && !gaps(listed).any(is_in_gap)
 }
 
-/// Checks that the error of a restore names a damaged object or another time.
+/// Checks that the error of a restore names a corrupt object or another time.
 pub(crate) fn check_reason(error: &anyhow::Error) -> Result<()> {
     let text = error.to_string();
     let reasons = ["is missing", "does not match its checksum", "Choose "];

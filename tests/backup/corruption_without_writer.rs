@@ -1,4 +1,4 @@
-//! Objects are deleted and damaged at random after their writer has ended, so nothing repairs them. A model says which
+//! Objects are deleted and corrupted at random after their writer has ended, so nothing repairs them. A model says which
 //! restores must still succeed.
 
 use std::fs;
@@ -116,7 +116,7 @@ fn write_history(store: &Store, random: &mut Random) -> Result<Vec<Period>> {
     Ok(history)
 }
 
-/// Restores the start of each period, a random time in it, and the latest moment. `corrupt`: the number of the damaged object.
+/// Restores the start of each period, a random time in it, and the latest moment. `corrupt`: the number of the corrupt object.
 fn check_restores(
     store: &Store,
     history: &[Period],

@@ -1,4 +1,4 @@
-//! A single broker drops damaged records that its backup still has.
+//! A single broker drops corrupt records that its backup still has.
 
 use std::fs;
 
@@ -45,7 +45,7 @@ fn lost_segment_with_queued_messages_fails_each_check() -> Result<()> {
     write_two_checkpoints(&node)?;
     wait_for(&node.broker, |it| it["backup"]["corrupt_records"] == true)?;
 
-    // The next process finds no damage on its disk.
+    // The next process finds no corruption on its disk.
     let node = node.restart(&config)?;
     let after = archived(&node.broker)?;
     let after = after["latest"].as_str().context("a time")?;
@@ -93,7 +93,7 @@ fn start_without_a_corrupt_record_names_the_last_moment_that_has_it() -> Result<
     archived(&node.broker)?;
     node.broker.kill()?;
     corruption_message(&node.directory.path().join("log"), 30)?;
-    // This process cannot upload, and the next one finds no damage.
+    // This process cannot upload, and the next one finds no corruption.
     let node = Node::start_on(
         node.directory,
         "[backup]\ndestination = \"file:///dev/null/backup\"",
@@ -145,7 +145,7 @@ fn demotion_that_drops_a_record_has_no_token() -> Result<()> {
     corruption_message(&node.directory.path().join("log"), 30)?;
     assert_fails(node.run(&["demote"]), "the demotion has no token");
     wait_for_reason(&standby, "the demotion has no token")?;
-    // A start with this checkpoint does not read the damaged record.
+    // A start with this checkpoint does not read the corrupt record.
     wait_until(HANG, || {
         Ok(node.directory.path().join("log/checkpoint").exists())
     })?;

@@ -1,4 +1,4 @@
-//! A broker replaces the objects that its bucket has lost or damaged.
+//! A broker replaces the objects that its bucket has lost or corrupted.
 
 use std::fs;
 
@@ -125,7 +125,7 @@ fn corruption_of_earlier_moments_stays_a_problem() -> Result<()> {
     wait_for(&node.broker, |state| {
         !state["backup"]["last_verified"].is_null()
     })?;
-    // The next leader and `list` know the damage without a verification.
+    // The next leader and `list` know the corruption without a verification.
     let node = node.restart(&store.backup())?;
     wait_for_problem(&node.broker, "backup_window_broken", true)?;
     assert_fails(node.run(&["status"]), "does not match its checksum");

@@ -1,4 +1,4 @@
-//! `warren log inspect` with logs of stopped, killed and running brokers, and with damaged
+//! `warren log inspect` with logs of stopped, killed and running brokers, and with corrupt
 //! logs.
 
 use std::fs;

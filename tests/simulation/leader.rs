@@ -105,7 +105,7 @@ pub(crate) struct Leader {
     pending_links: PendingLinks,
     /// The committed records that the shards have received.
     pub(crate) released: Vec<RecordId>,
-    /// True if the replay has continued without damaged records, and so without later settlements.
+    /// True if the replay has continued without corrupt records, and so without later settlements.
     pub(crate) has_skipped_corruption: bool,
 }
 

@@ -202,7 +202,7 @@ fn position(location: Location) -> Position {
 /// Reads bodies back from the log.
 pub(crate) struct LogBodies {
     pub(crate) log: LogReader<FaultyDisk>,
-    /// The volumes of the other nodes, which supply damaged messages. The broker waits until it reaches them.
+    /// The volumes of the other nodes, which supply corrupt messages. The broker waits until it reaches them.
     pub(crate) others: Vec<FaultyDisk>,
     /// Number of messages that have failed their check.
     pub(crate) corrupt: usize,
@@ -226,7 +226,7 @@ fn place(log: &LogReader<FaultyDisk>, at: Location) -> Option<Place> {
     Some(at.stamped(log.stamp(position(at))?.stamp))
 }
 
-/// Returns a publish command and its message. `None`: it is damaged.
+/// Returns a publish command and its message. `None`: it is corrupt.
 fn read_intact(log: &LogReader<FaultyDisk>, at: Location) -> Option<(Bytes, Message)> {
     let command = log.read_part(position(at)).ok()?;
     let message = Message::from_log(&command, place(log, at)?).ok()?;

@@ -12,7 +12,7 @@ pub const DEMOTED: &str = "warren_demoted";
 /// The global parameter of a cluster whose log differs from its backup. Its nodes may delete the segment that proves it.
 pub const BACKUP_DIVERGED: &str = "warren_backup_diverged";
 
-/// The global parameter of a cluster that has dropped damaged records. The node may restart before its backup reports that.
+/// The global parameter of a cluster that has dropped corrupt records. The node may restart before its backup reports that.
 pub const BACKUP_LOSS: &str = "warren_backup_loss";
 
 /// The global parameter with the times of the last dropped messages of teams. Its prefix hides it from them.

@@ -32,7 +32,7 @@ pub struct NodeState {
     /// False if the node cannot help to elect a leader with all confirmed records: it has stopped, or has lost the end of its
     /// log.
     pub can_vouch: bool,
-    /// True if the node has damage that the others have not repaired without a leader. Its vote counts only together with
+    /// True if the node has corruption that the others have not repaired without a leader. Its vote counts only together with
     /// those of all voters.
     #[serde(default)]
     pub stays_corrupt: bool,
@@ -77,7 +77,7 @@ pub enum Diagnosis {
     HasLeader,
     /// A majority of the voters may exist, at least with the nodes that do not answer.
     MayElect,
-    /// Too many nodes answer with damage or without the data of a voter, so that no majority can exist.
+    /// Too many nodes answer with corruption or without the data of a voter, so that no majority can exist.
     QuorumLost,
     /// All nodes answer, and all are empty.
     NoCluster,
@@ -117,8 +117,8 @@ impl Survey {
         self.best_of(|_| true)
     }
 
-    /// Returns the node with the newest intact log, if the [newest log](Self::best_survivor) is damaged. One lacks recent
-    /// messages and the other the damaged ones, so a person has to choose.
+    /// Returns the node with the newest intact log, if the [newest log](Self::best_survivor) is corrupt. One lacks recent
+    /// messages and the other the corrupt ones, so a person has to choose.
     pub fn intact_alternative(&self) -> Option<&ListedNode> {
         let intact = self.best_of(|log| {
             matches!(
@@ -219,7 +219,7 @@ impl ListedNode {
             _ if state.has_leader => "has a leader".to_owned(),
             LogState::Empty => "is empty".to_owned(),
             LogState::Incomplete => "has an unfinished copy of the log".to_owned(),
-            LogState::Corrupt(last) => format!("has a damaged log {}", up_to(last)),
+            LogState::Corrupt(last) => format!("has a corrupt log {}", up_to(last)),
             LogState::WithoutMemberFile(last) => {
                 format!("has lost its member file, and has a log {}", up_to(last))
             }

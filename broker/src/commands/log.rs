@@ -1,4 +1,4 @@
-//! `warren log`: checks a node's message log for damage, and prints messages that the node has set aside.
+//! `warren log`: checks a node's message log for corruption, and prints messages that the node has set aside.
 
 use std::io;
 use std::path::Path;

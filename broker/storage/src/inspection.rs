@@ -69,7 +69,7 @@ pub struct Fault {
 /// Inspects the log in `files`.
 ///
 /// # Errors
-/// Another version wrote the directory, or the directory is not readable. Damage is not an error; see
+/// Another version wrote the directory, or the directory is not readable. Corruption is not an error; see
 /// [`Inspection::faults`].
 pub fn inspect<F: Files>(files: &F) -> Result<Inspection, OpenError> {
     let mut inspector = Inspector {

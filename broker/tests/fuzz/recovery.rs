@@ -1,7 +1,7 @@
-//! Checks the recovery of a log from damaged files. It never panics, returns only written records,
+//! Checks the recovery of a log from corrupt files. It never panics, returns only written records,
 //! and returns the same records the next time.
 //!
-//! The first byte of an input selects the damage, modulo 4:
+//! The first byte of an input selects the corruption, modulo 4:
 //! - 0: The rest is the only segment file.
 //! - 1: The rest is a list of changes to the segments of a valid log. Each has a place (u16) and a
 //!   kind (u8).
@@ -19,7 +19,7 @@ use warren_storage::{
 const SEGMENT_LEN: u32 = 12_288;
 const SEGMENTS: u32 = 3;
 
-/// Damages a log as `input` describes, and opens it twice.
+/// Corrupts a log as `input` describes, and opens it twice.
 pub(crate) fn check(input: &[u8]) {
     let Some((mode, rest)) = input.split_first() else {
         return;

@@ -102,7 +102,7 @@ pub(crate) fn snapshot() -> Vec<Vec<u8>> {
     ]
 }
 
-/// One change for each kind of damage.
+/// One change for each kind of corruption.
 pub(crate) fn recovery() -> Vec<Vec<u8>> {
     let changes = [200, 3, 1, 0, 40, 255, 16, 1, 252];
     (0..4)

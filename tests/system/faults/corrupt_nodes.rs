@@ -1,4 +1,4 @@
-//! Large damage to the logs of stopped nodes. The cluster repairs itself as long as one disk has each record.
+//! Large corruption in the logs of stopped nodes. The cluster repairs itself as long as one disk has each record.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -16,7 +16,7 @@ const QUEUE: &str = "damaged";
 /// Messages between two faults.
 const MESSAGES: u64 = 300;
 
-/// Damage to the last segment of a log.
+/// Corruption in the last segment of a log.
 #[derive(Debug, Clone, Copy)]
 enum Corruption {
     /// The file lacks its second half.
@@ -145,7 +145,7 @@ impl ClusterWithQueue {
     }
 }
 
-/// Without the damaged records, the node must not lead one that has missed them.
+/// Without the corrupt records, the node must not lead one that has missed them.
 #[test]
 fn node_without_the_end_of_its_log_loses_no_message() -> Result<()> {
     let mut setup = ClusterWithQueue::start()?;

@@ -106,7 +106,7 @@ impl Spec {
             return false;
         }
         let standings = [state.nodes[candidate].standing, state.nodes[voter].standing];
-        if self.rules.corrupt_node_waits && standings.contains(&Standing::Damaged) {
+        if self.rules.corrupt_node_waits && standings.contains(&Standing::Corrupt) {
             return false;
         }
         // Two proven nodes do not wait.

@@ -10,7 +10,7 @@ use crate::state::{Node, Role, Standing, State};
 
 /// The content of a volume after a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Damage {
+pub struct Corruption {
     /// An earlier version of the node's log, or a prefix of it.
     log: Log,
     /// The current term if only the log was shortened. An earlier term means that the node has forgotten its votes.
@@ -28,7 +28,7 @@ impl Spec {
             if !self.may_fail(state, id) {
                 continue;
             }
-            damage_actions(state, id, actions);
+            corruption_actions(state, id, actions);
             if self.bounds.loses_volume && !state.listed().contains(REPLACEMENT) {
                 actions.push(Action::LoseVolume { id });
             }
@@ -59,7 +59,7 @@ fn synced(node: &Node) -> Index {
 }
 
 /// Adds every combination of a stale or shortened log and an old term.
-fn damage_actions(state: &State, id: Id, actions: &mut Vec<Action>) {
+fn corruption_actions(state: &State, id: Id, actions: &mut Vec<Action>) {
     let node = &state.nodes[id];
     let before_cut = &state.history.log_before_cut[id];
     let shortened = (0..=node.log.len()).map(|len| node.log.prefix(len));
@@ -72,12 +72,12 @@ fn damage_actions(state: &State, id: Id, actions: &mut Vec<Action>) {
                 continue;
             }
             for is_detected in [false, true] {
-                let damage = Damage {
+                let corruption = Corruption {
                     log,
                     term,
                     is_detected,
                 };
-                actions.push(Action::Damage { id, damage });
+                actions.push(Action::Corruption { id, corruption });
             }
         }
     }
@@ -107,17 +107,17 @@ impl State {
     }
 
     /// Restarts a node with a stale volume or a shortened log.
-    pub(crate) fn damage(&mut self, id: Id, damage: Damage) {
+    pub(crate) fn corrupt(&mut self, id: Id, corruption: Corruption) {
         let node = &mut self.nodes[id];
-        node.log = damage.log;
-        node.term = damage.term;
+        node.log = corruption.log;
+        node.term = corruption.term;
         node.set_aside = RecordIds::default();
-        node.standing = if damage.is_detected {
-            Standing::Damaged
+        node.standing = if corruption.is_detected {
+            Standing::Corrupt
         } else {
             Standing::Unproven
         };
-        self.restart(id, damage.log.len());
+        self.restart(id, corruption.log.len());
         self.note_fault(id);
     }
 

@@ -2,7 +2,7 @@
 
 use stateright::{Model, Property};
 
-use crate::faults::Damage;
+use crate::faults::Corruption;
 use crate::log::{Index, RECORDS_MAX, TERMS_MAX, Term};
 use crate::nodes::{FOUNDER, Id, LISTED, Nodes};
 use crate::rules::Rules;
@@ -80,9 +80,9 @@ pub enum Action {
         id: Id,
         records: Index,
     },
-    Damage {
+    Corruption {
         id: Id,
-        damage: Damage,
+        corruption: Corruption,
     },
     LoseVolume {
         id: Id,
@@ -148,7 +148,7 @@ impl Model for Spec {
                 replication::append(&mut state.nodes[leader], voters)
             }
             Action::Restart { id, records } => state.restart(id, records),
-            Action::Damage { id, damage } => state.damage(id, damage),
+            Action::Corruption { id, corruption } => state.corrupt(id, corruption),
             Action::LoseVolume { id } => state.lose_volume(id),
         }
         if state.history.faults == self.bounds.faults {

@@ -37,7 +37,7 @@ pub(crate) fn all(spec: &Spec) -> Vec<Property<Spec>> {
         Property::always(ONE_LEADER_PER_TERM, one_leader_per_term),
         Property::always(ELECTION_IS_POSSIBLE, election_is_possible),
         Property::sometimes("a bad volume recovers", bad_volume_recovers),
-        Property::sometimes("a damaged node helps to elect", damaged_node_elects),
+        Property::sometimes("a corrupt node helps to elect", corrupt_node_elects),
     ];
     if spec.bounds.wait_ends {
         properties.extend([
@@ -109,10 +109,10 @@ fn bad_volume_recovers(_: &Spec, state: &State) -> bool {
     state.history.faults > 0 && state.listed().iter().all(is_current)
 }
 
-fn damaged_node_elects(_: &Spec, state: &State) -> bool {
-    let is_damaged = |id: Id| state.nodes[id].standing == Standing::Damaged;
+fn corrupt_node_elects(_: &Spec, state: &State) -> bool {
+    let is_corrupt = |id: Id| state.nodes[id].standing == Standing::Corrupt;
     state.nodes.iter().any(|node| match node.role {
-        Role::Leader(leadership) => leadership.electors.iter().any(is_damaged),
+        Role::Leader(leadership) => leadership.electors.iter().any(is_corrupt),
         _ => false,
     })
 }

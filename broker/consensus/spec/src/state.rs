@@ -34,7 +34,7 @@ pub(crate) enum Standing {
     #[default]
     Unproven,
     /// The node has detected that its volume lacks data. It remembers this across restarts.
-    Damaged,
+    Corrupt,
     /// The node holds everything that it ever promised. This lasts until the process exits.
     Proven,
 }

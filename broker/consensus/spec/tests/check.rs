@@ -214,7 +214,7 @@ mod one_rule_missing {
     }
 
     #[test]
-    fn damaged_node_that_does_not_wait_loses_a_record() {
+    fn corrupt_node_that_does_not_wait_loses_a_record() {
         let rules = Rules {
             corrupt_node_waits: false,
             ..Rules::ALL

@@ -15,7 +15,7 @@
 //!     56  node_id      u64
 //!     64  term         u64
 //!     72  vote         u64      0: no vote in this term
-//!     80  damage       2 × u64  term and index of the last record before the log was corrupted
+//!     80  corruption   2 × u64  term and index of the last record before the log was corrupted
 //!     96  changed by   2 × u64  term and index of the record with the current members
 //!    112  members               current voters and learners, previous voters and learners: each list
 //!                               has its length as u64, then node ids as u64

@@ -64,7 +64,7 @@ impl Process {
         old_records == OldRecords::Delete
     }
 
-    /// Opens the copied or repaired log, without the `lost_parts`. If it is damaged, copies all files again.
+    /// Opens the copied or repaired log, without the `lost_parts`. If it is corrupt, copies all files again.
     pub(super) fn follow_with_own_log(
         &mut self,
         mut membership: Membership,

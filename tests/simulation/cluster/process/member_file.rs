@@ -20,7 +20,7 @@ pub(super) struct Saving {
     pub(super) ends_at: Duration,
 }
 
-/// Returns `None` if the file is missing, or if both slots are damaged.
+/// Returns `None` if the file is missing, or if both slots are corrupt.
 pub(in crate::cluster) fn read_member_file(disk: &FaultyDisk) -> Option<(Slots, MemberFile)> {
     Slots::read(&disk.contents(MEMBER_FILE)?).ok()
 }

@@ -63,7 +63,7 @@ pub(super) enum Report {
 enum Stage {
     /// Asks other nodes for a checkpoint. The log ends with this record.
     RepairsCheckpoint(Retention<FaultyDisk>, RecordId),
-    /// Asks other nodes for damaged records.
+    /// Asks other nodes for corrupt records.
     Repairs(Box<CorruptLog<FaultyDisk>>),
     /// Copies all files of the leader on this connection. Without one, the process opens it when it knows the leader.
     Copies(Option<u64>),

@@ -68,7 +68,7 @@ pub(super) struct Vote {
     pub(super) machine: usize,
     pub(super) node: NodeId,
     pub(super) process: u64,
-    /// True if the node knows of damage to its log.
+    /// True if the node knows of corruption in its log.
     pub(super) is_corrupt: bool,
     pub(super) has_bad_volume: bool,
 }

@@ -100,7 +100,7 @@ impl World {
         self.saved_records.logs.extend(last);
     }
 
-    /// Opens a log without its damaged records. `None`: too much is damaged.
+    /// Opens a log without its corrupt records. `None`: too much is corrupt.
     fn last_record(&mut self, disk: &FaultyDisk) -> Option<RecordId> {
         let options = Options {
             accepts_loss: true,

@@ -27,7 +27,7 @@ impl World {
         let machine = &self.machines[number];
         let end = process.durable.end();
         let has_log = process.log().is_some();
-        // The damage of a single broker stays in its log until a checkpoint. With listed nodes, it asks them before it opens
+        // The corruption of a single broker stays in its log until a checkpoint. With listed nodes, it asks them before it opens
         // that log.
         let has_old_corruption =
             self.ledger.has_accepted_loss && !has_log && process.node == self.members.founder;

@@ -275,7 +275,7 @@ impl World {
         self.grow(survivor);
     }
 
-    /// All nodes have damaged records, each at another place.
+    /// All nodes have corrupt records, each at another place.
     fn corruption_everywhere(&mut self, _: &[usize]) {
         self.is_quiet = true;
         if self.pass_until(2_000, |world| world.is_healthy() && world.has_equal_logs()) {
@@ -320,7 +320,7 @@ impl World {
         self.wait_for_next_leader(4_000);
     }
 
-    /// Begins a run with a single voter. It may first run as a broker without others, which survives damage to its log.
+    /// Begins a run with a single voter. It may first run as a broker without others, which survives corruption in its log.
     pub(super) fn begin_with_one_node(&mut self) {
         if self.random.once_in(2) {
             self.listed = 1;
@@ -340,7 +340,7 @@ impl World {
         self.grow(0);
     }
 
-    /// Damages records of a broker without others.
+    /// Corrupts records of a broker without others.
     fn corruption_only_copy(&mut self) {
         let fault = self
             .random

@@ -236,7 +236,7 @@ impl World {
     }
 }
 
-/// Returns whether the next process would find no damage on the volume.
+/// Returns whether the next process would find no corruption on the volume.
 fn has_no_corruption(process: &Process) -> bool {
     let Some(log) = process.log() else {
         return false;

@@ -169,7 +169,7 @@ impl LocalKubernetes {
         )?;
         let mut taken = Vec::new();
         for entry in std::fs::read_dir(clusters).context("list the clusters")? {
-            // If a cluster with a damaged state runs, the routes of the machine show its addresses.
+            // If a cluster with a corrupt state runs, the routes of the machine show its addresses.
             if let Ok(Some(state)) = State::read(&entry?.path()) {
                 taken.push(state.index);
             }
@@ -340,7 +340,7 @@ fn remove(directory: &Path, name: &str) -> Result<()> {
         Namespace::end(&directory.join(node::name(number)))?;
     }
     Namespace::end(&directory.join(control::DIRECTORY))?;
-    // If the state is damaged, the kernel removes the interface with its namespace, only later.
+    // If the state is corrupt, the kernel removes the interface with its namespace, only later.
     if let Ok(Some(state)) = State::read(directory) {
         network::disconnect(state.plan()?)?;
     }

@@ -4,7 +4,7 @@ use warren_model::Location;
 
 use super::*;
 
-/// A queue with the messages "a", "b" and "c" after a restart. The second one is damaged.
+/// A queue with the messages "a", "b" and "c" after a restart. The second one is corrupt.
 fn corrupt_queue(settings: QueueSettings) -> World {
     let mut world = World::with(settings);
     world.publish_bodies(&["aaaa", "bbbb", "cccc"]);
@@ -12,7 +12,7 @@ fn corrupt_queue(settings: QueueSettings) -> World {
     world.restored()
 }
 
-/// Checks that the damaged message is reported once, and that a restart does not bring it back.
+/// Checks that the corrupt message is reported once, and that a restart does not bring it back.
 fn assert_removed(mut world: World) {
     world.commit();
     assert_eq!(world.corrupt, 1);
@@ -192,7 +192,7 @@ fn peek_skips_a_corrupt_message() {
 }
 
 /// Replays the log of `world`. `change` gets each entry with its number, and returns whether to replay it
-/// as a damaged one.
+/// as a corrupt one.
 fn replayed(world: &World, mut change: impl FnMut(usize, &mut Vec<u8>) -> bool) -> World {
     let mut shard = Shard::new();
     for (number, (at, entry)) in world.log.payloads().enumerate() {
@@ -225,7 +225,7 @@ fn corrupt_entry_costs_only_its_corrupt_message() {
     let mut world = World::with(logged());
     let created = world.log.record_count();
     world.publish_bodies(&["aaaa", "bbbb", "cccc"]);
-    // These settlements count the messages of the damaged entry.
+    // These settlements count the messages of the corrupt entry.
     world.publish_bodies(&["dddd", "eeee"]);
     let (_, _, position) = world.get_one().expect("a message");
     world.settle_position(position, Settlement::Ack);

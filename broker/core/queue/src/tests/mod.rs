@@ -216,7 +216,7 @@ pub(super) struct World {
     pub(super) unused: Vec<QueueId>,
     pub(super) deleted: Vec<(u64, Deleted)>,
     flushed: Vec<(u64, Flushed)>,
-    /// Number of messages that were damaged in the log.
+    /// Number of messages that were corrupt in the log.
     pub(super) corrupt: usize,
 }
 
