@@ -13,8 +13,8 @@ use warren_storage::{Kind, LogHandle, Record, RecordError, Tag};
 use crate::node_log::log::{NodeLog, location};
 
 /// Maximum number of uncommitted entries per shard. Further commands accumulate for the next entry,
-/// so batches form without a timer.
-const IN_FLIGHT_ENTRIES: u64 = 4;
+/// so batches form without a timer. With large messages, this also bounds what one queue can write per sync.
+const IN_FLIGHT_ENTRIES: u64 = 12;
 
 /// Errors from sending an entry to the log.
 #[derive(Debug, thiserror::Error)]

@@ -6,6 +6,10 @@
 
 use warren_platform::limits::READ_BYTES;
 
+/// Input after which a connection yields. Each yield costs a poll for I/O and ends the batches for shards and consumers,
+/// so yielding after every read costs throughput.
+const TURN_BYTES: usize = 2 * READ_BYTES;
+
 /// The bytes that a connection has read since it last yielded.
 #[derive(Debug, Default)]
 pub(super) struct ReadTurn {
@@ -17,10 +21,10 @@ impl ReadTurn {
         self.bytes += bytes;
     }
 
-    /// Yields once a full read's worth of bytes has been read. Tokio polls for I/O readiness before
+    /// Yields once [`TURN_BYTES`] have been read. Tokio polls for I/O readiness before
     /// resuming the task.
     pub(super) async fn yield_if_over(&mut self) {
-        if self.bytes >= READ_BYTES {
+        if self.bytes >= TURN_BYTES {
             self.bytes = 0;
             tokio::task::yield_now().await;
         }
@@ -35,14 +39,14 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn ready_socket_is_served_within_two_full_reads() -> anyhow::Result<()> {
+    async fn ready_socket_is_served_within_two_turns() -> anyhow::Result<()> {
         // Both tasks have to run on the one worker.
         let publisher = tokio::spawn(async {
             let (socket, _client) = UnixStream::pair()?;
             let consumer = tokio::spawn(async move { socket.writable().await });
             let mut turn = ReadTurn::default();
             for _ in 0..2 {
-                turn.record_read(READ_BYTES);
+                turn.record_read(TURN_BYTES);
                 turn.yield_if_over().await;
             }
             anyhow::ensure!(consumer.is_finished(), "the consumer has had no turn");
@@ -55,7 +59,7 @@ mod tests {
     async fn small_reads_share_a_turn() {
         let mut turn = ReadTurn::default();
         let yields = (1..=9).filter(|_| {
-            turn.record_read(READ_BYTES / 4);
+            turn.record_read(TURN_BYTES / 4);
             turn.yield_if_over().now_or_never().is_none()
         });
         assert!(yields.eq([4, 8]));
