@@ -117,7 +117,8 @@ fn install(language: &str, directory: &Path) -> Result<Vec<String>> {
     Ok(match language {
         "python" => {
             put(directory, "program.py", include_str!("program.py"))?;
-            vec![python()?.display().to_string(), path("program.py")]
+            let flag = "-Wignore:BlockingConnection".to_owned();
+            vec![python()?.display().to_string(), flag, path("program.py")]
         }
         "node" => {
             put(directory, "program.mjs", include_str!("program.mjs"))?;

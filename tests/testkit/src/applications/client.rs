@@ -190,7 +190,8 @@ impl<'a> Client<'a> {
     pub fn here(access: &Access, program: Program<'_>) -> Result<Self> {
         let mut python = Command::new(python()?);
         python
-            .args(["-c", program.source])
+            // The programs stand for existing applications, so they use pika's deprecated class on purpose.
+            .args(["-W", "ignore:BlockingConnection", "-c", program.source])
             .args(program.arguments)
             .env("AMQP_URI", &access.uri);
         if let Some(authorities) = &access.authorities {

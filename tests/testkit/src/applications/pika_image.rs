@@ -41,7 +41,7 @@ pub fn archive() -> Result<PathBuf> {
 const DOCKERFILE: &str = "\
 FROM python:3.15-slim
 RUN pip install --no-cache-dir pika==1.5.2
-ENV PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
+ENV PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1 PYTHONWARNINGS=ignore:BlockingConnection
 USER 65532:65532
 ENTRYPOINT [\"python3\"]
 ";
