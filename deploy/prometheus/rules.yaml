@@ -216,13 +216,13 @@ groups:
         annotations:
           summary: "Broker {{ $labels.instance }} has used 80% of its global parameters, which limits the number of tenants. Assign new namespaces to another broker."
       - alert: MessagesMayBeLost
-        expr: warren_problem{kind=~"messages_damaged|records_set_aside|node_stopped|migration_loss"} > 0
+        expr: warren_problem{kind=~"messages_corrupt|records_quarantined|node_stopped|migration_loss"} > 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "Broker {{ $labels.instance }} may have lost confirmed messages ({{ $labels.kind }}). Run `warren status` to see what to do."
       - alert: NodeHasProblem
-        expr: warren_problem{kind!~"messages_damaged|records_set_aside|node_stopped|migration_loss|no_leader|no_cluster"} > 0
+        expr: warren_problem{kind!~"messages_corrupt|records_quarantined|node_stopped|migration_loss|no_leader|no_cluster"} > 0
         for: 1m
         labels: {severity: warning}
         annotations:

@@ -186,13 +186,13 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'warren_problem{instance="a", kind="volume_full"}', values: "0x9 1x20"}
-      - {series: 'warren_problem{instance="a", kind="records_set_aside"}', values: "0x9 1x20"}
+      - {series: 'warren_problem{instance="a", kind="records_quarantined"}', values: "0x9 1x20"}
     alert_rule_test:
       - eval_time: 12m
         alertname: MessagesMayBeLost
         exp_alerts:
-          - exp_labels: {severity: critical, instance: a, kind: records_set_aside}
-            exp_annotations: {summary: "Broker a may have lost confirmed messages (records_set_aside). Run `warren status` to see what to do."}
+          - exp_labels: {severity: critical, instance: a, kind: records_quarantined}
+            exp_annotations: {summary: "Broker a may have lost confirmed messages (records_quarantined). Run `warren status` to see what to do."}
       - {eval_time: 9m, alertname: NodeHasProblem}
       - eval_time: 12m
         alertname: NodeHasProblem

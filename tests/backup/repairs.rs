@@ -229,7 +229,7 @@ fn restore_continues_without_a_corrupt_object_if_the_loss_is_accepted() -> Resul
     }
     assert!(
         continued > 0,
-        "no restore has messages from behind the damage"
+        "no restore has messages from behind the corruption"
     );
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use warren_storage::{FileDisk, set_aside_log};
+use warren_storage::{FileDisk, quarantine_log};
 use warren_testkit::{Broker, Connection, DataDirectory, HANG, Settings, to_queue, wait_until};
 
 use super::cli::{CommandOutput, run};
@@ -238,7 +238,7 @@ fn corrupt_checkpoint_is_reported() -> Result<()> {
     broker.kill()?;
     ensure!(
         inspect(&directory)?.0.code == Some(0),
-        "the log is damaged too early"
+        "the log is corrupt too early"
     );
     let len = fs::metadata(&checkpoint)?.len();
     flip(&checkpoint, len / 2)?;
@@ -251,11 +251,11 @@ fn corrupt_checkpoint_is_reported() -> Result<()> {
 }
 
 #[test]
-fn messages_that_were_set_aside_are_listed_and_exported() -> Result<()> {
+fn messages_that_were_quarantined_are_listed_and_exported() -> Result<()> {
     let directory = directory_with_orders(5)?;
-    let name = set_aside_log(&FileDisk::open(directory.path().join("log"))?)?.context("a log")?;
+    let name = quarantine_log(&FileDisk::open(directory.path().join("log"))?)?.context("a log")?;
     let (_, json) = inspect(&directory)?;
-    ensure!(json["log"]["set_aside"][0] == name, "{json:#}");
+    ensure!(json["log"]["quarantined"][0] == name, "{json:#}");
     let path = directory.path().display().to_string();
     let exported = run(&["log", "export", &name, "--data-dir", &path], &[])?;
     ensure!(exported.code == Some(0), "{}", exported.errors);
@@ -269,7 +269,10 @@ fn messages_that_were_set_aside_are_listed_and_exported() -> Result<()> {
             "{message}"
         );
     }
-    let unknown = run(&["log", "export", "set-aside-1", "--data-dir", &path], &[])?;
+    let unknown = run(
+        &["log", "export", "quarantined-1", "--data-dir", &path],
+        &[],
+    )?;
     ensure!(unknown.code == Some(3), "{}", unknown.errors);
     Ok(())
 }
@@ -292,7 +295,7 @@ fn missing_log_has_its_own_exit_code() -> Result<()> {
     let result = run(&["log", "inspect"], &[("WARREN_DATA_DIR", &path)])?;
     ensure!(
         result.code == Some(0) && result.output.contains(&path),
-        "the directory from the settings is not used, or an empty log is reported as damaged: {}",
+        "the directory from the settings is not used, or an empty log is reported as corrupt: {}",
         result.errors
     );
     Ok(())

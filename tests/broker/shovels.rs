@@ -227,7 +227,7 @@ fn brokers_with_large_messages() -> Result<[(DataDirectory, Broker); 2]> {
 }
 
 #[test]
-fn shovel_sets_refused_messages_aside_and_moves_the_others() -> Result<()> {
+fn shovel_quarantines_refused_messages_and_moves_the_others() -> Result<()> {
     let [(_from, source), (_to, destination)] = brokers_with_large_messages()?;
     put_shovel(&source, &destination, json!({}))?;
     wait_for_messages(&destination, 20)?;

@@ -105,7 +105,7 @@ fn node_without_its_log_and_a_late_node_wait_for_the_third() -> Result<()> {
     check_all_nodes(&cluster, 20)
 }
 
-/// The node that was away either knows that its records are committed, or sets them aside.
+/// The node that was away either knows that its records are committed, or quarantines them.
 #[test]
 fn loss_through_an_old_volume_and_a_long_absence_is_reported() -> Result<()> {
     let Accident {
@@ -125,7 +125,7 @@ fn loss_through_an_old_volume_and_a_long_absence_is_reported() -> Result<()> {
             .has_logged("after timing out waiting for the other nodes")
     );
     cluster.node(current)?.resume()?;
-    let message = wait_for_problem(&cluster, &["node_stopped", "records_set_aside"])?;
+    let message = wait_for_problem(&cluster, &["node_stopped", "records_quarantined"])?;
     ensure!(message.contains("lost"), "{message}");
     ensure!(has_bytes(cluster.directory(current), b"message")?);
     Ok(())

@@ -23,7 +23,7 @@ pub(crate) const MANIFESTS: &str = "manifests";
 pub(crate) const PARTS: &str = "parts";
 
 /// Directory of markers for the parts that a leader found corrupt. The name is part of the format.
-pub(crate) const CORRUPT: &str = "damaged";
+pub(crate) const CORRUPT: &str = "corrupt";
 
 /// Directory with the time of the last scheduled verification.
 pub(crate) const VERIFIED: &str = "verified";

@@ -476,7 +476,7 @@ pub(crate) mod tests {
                 let path = directory.path().join(MANIFESTS).join(numbered(number));
                 match fault(number) {
                     1 => std::fs::remove_file(path).unwrap(),
-                    2 => std::fs::write(path, "damaged").unwrap(),
+                    2 => std::fs::write(path, "corrupt").unwrap(),
                     _ => {}
                 }
             }

@@ -3,7 +3,7 @@
 //! ```text
 //! manifests/<number>        a `Manifest` as JSON, then a line with its crc32c; numbered consecutively from 1
 //! parts/<number>-<random>   up to 4 MiB of a log file, uploaded for manifest <number>
-//! damaged/<part>            empty marker: a leader found this part corrupt
+//! corrupt/<part>            empty marker: a leader found this part corrupt
 //! heartbeat/writer          JSON that the leader rewrites periodically, see `heartbeat`
 //! heartbeat/probe           one byte, written by a new broker to check that the store accepts writes
 //! window/start              number of the oldest manifest within retention; absent means 1
@@ -160,11 +160,7 @@ pub(crate) struct Part {
     pub(crate) lz4_len: Option<u32>,
     /// Whether some of the bytes were already corrupt on the leader's disk. For a checkpoint, whether it refers to a
     /// segment that the leader has lost.
-    #[serde(
-        rename = "has_damaged_records",
-        default,
-        skip_serializing_if = "std::ops::Not::not"
-    )]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_corrupt_records: bool,
 }
 

@@ -145,7 +145,6 @@ struct State {
     recent_loss: Option<DiskLoss>,
     /// Whether the writer marked any of the bytes as corrupt.
     #[serde(default)]
-    #[serde(rename = "has_damaged_records")]
     has_corrupt_records: bool,
     /// Name of the checkpoint file.
     checkpoint: Option<String>,

@@ -494,7 +494,7 @@ mod tests {
                 for path in paths {
                     match random.below(24) {
                         0 => fs::remove_file(path).unwrap(),
-                        1 => fs::write(path, "damaged").unwrap(),
+                        1 => fs::write(path, "corrupt").unwrap(),
                         _ => {}
                     }
                 }

@@ -17,7 +17,7 @@
 //! | --- | --- |
 //! | `startup` | wiring the API, shovels and migration to a node |
 //! | `router` | the HTTP router |
-//! | `dispatch`, `set_aside`, `ui` | authentication and limits for each request; export of quarantined messages; the UI's files |
+//! | `dispatch`, `quarantine`, `ui` | authentication and limits for each request; export of quarantined messages; the UI's files |
 //! | `request_body`, `routes` | reading bodies; the handlers, one file per resource |
 //! | `route_types` | the description of a route |
 //! | `request` | what a handler receives |
@@ -34,6 +34,7 @@ mod handles;
 mod limits;
 mod listing;
 mod memory;
+mod quarantine;
 mod query;
 mod request;
 mod request_body;
@@ -43,7 +44,6 @@ mod router;
 mod routes;
 mod scaling_report;
 mod sessions;
-mod set_aside;
 mod startup;
 mod statistics_json;
 #[cfg(test)]
@@ -51,5 +51,5 @@ mod tests;
 mod ui;
 mod vhost_warnings;
 
-pub use set_aside::export_set_aside;
+pub use quarantine::export_quarantined;
 pub use startup::Admin;

@@ -1,4 +1,4 @@
-//! Exports messages from [quarantined](warren_storage::set_aside) log records.
+//! Exports messages from [quarantined](warren_storage::quarantine) log records.
 
 use std::ops::Range;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 use warren_engine::node_log::log::location;
 use warren_model::command::{Command, EntryError, EntryHeader, decode_command, decode_compaction};
 use warren_model::{Message, Place, ShardId};
-use warren_storage::{Files, Kind, OpenError, Recovered, Tag, read_set_aside};
+use warren_storage::{Files, Kind, OpenError, Recovered, Tag, read_quarantined};
 use warren_transfer::message;
 
 use crate::routes::messages::{PayloadFormat, to_json as message_json};
@@ -17,13 +17,13 @@ use crate::routes::messages::{PayloadFormat, to_json as message_json};
 ///
 /// # Errors
 /// Fails if the files can't be read or were written by an incompatible version.
-pub fn export_set_aside(
+pub fn export_quarantined(
     files: &impl Files,
     name: &str,
     mut visit: impl FnMut(Value),
 ) -> Result<u64, OpenError> {
     let mut unreadable = 0;
-    read_set_aside(files, name, |found| {
+    read_quarantined(files, name, |found| {
         let Recovered::Record {
             tag,
             position,

@@ -45,7 +45,7 @@ impl Run<'_> {
         let has_tenants = self.state.address.has_tenants();
         for vhost in snapshot.topology.vhosts() {
             let name = vhost.name();
-            if !snapshot.vhosts.contains(&**name) || vhost.belongs_to_team() == has_tenants {
+            if !snapshot.vhosts.contains(&**name) || vhost.belongs_to_tenant() == has_tenants {
                 continue;
             }
             blockers.push(if has_tenants {

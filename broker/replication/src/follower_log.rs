@@ -42,7 +42,7 @@ pub struct FollowerLog<D: Disk, M> {
     /// Why the log rejected a piece.
     refusal: Option<String>,
     /// The name under which records were last quarantined.
-    set_aside: Option<String>,
+    quarantined: Option<String>,
 }
 
 enum Waiting {
@@ -64,7 +64,7 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
             member,
             waiting: None,
             refusal: None,
-            set_aside: None,
+            quarantined: None,
         }
     }
 
@@ -113,9 +113,9 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
     ) -> Result<(), LogError> {
         let last = received.piece.previous;
         // Quarantine before truncating, so that a crash in between loses nothing.
-        if old_records == OldRecords::SetAside {
-            match self.log.set_aside(last) {
-                Ok(name) => self.set_aside = Some(name),
+        if old_records == OldRecords::Quarantine {
+            match self.log.quarantine(last) {
+                Ok(name) => self.quarantined = Some(name),
                 Err(error) if error.is_final() => return Err(error),
                 Err(_) => {
                     self.waiting = Some(Waiting::Cut(leader, received, old_records));
@@ -202,8 +202,8 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
 
     /// Returns the name of any records quarantined since the last call. The caller must report them, because they may hold
     /// confirmed messages that the cluster has lost.
-    pub fn take_set_aside(&mut self) -> Option<String> {
-        self.set_aside.take()
+    pub fn take_quarantined(&mut self) -> Option<String> {
+        self.quarantined.take()
     }
 
     /// Syncs the replicated records and acknowledges them to the leader.

@@ -1,4 +1,4 @@
-//! `warren log`: checks a node's message log for corruption, and prints messages that the node has set aside.
+//! `warren log`: checks a node's message log for corruption, and prints messages that the node has quarantined.
 
 use std::io;
 use std::path::Path;
@@ -9,10 +9,10 @@ use warren_cli::data_directory::DataDirectory;
 use warren_cli::error::CommandError;
 use warren_cli::output::{Format, OutputFlags};
 use warren_cli::stdout;
-use warren_management::export_set_aside;
+use warren_management::export_quarantined;
 use warren_storage::inspection::Tail;
 use warren_storage::segment::file_name;
-use warren_storage::{Inspection, OpenError, ReadOnlyDirectory, inspect, set_aside_names};
+use warren_storage::{Inspection, OpenError, ReadOnlyDirectory, inspect, quarantined_names};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -26,7 +26,7 @@ Exit codes: 0 the log is intact, 1 data is corrupt or missing, 2 usage, 3 no log
 
 const EXPORT_EXAMPLES: &str = "\
 Examples:
-  warren log export set-aside-1201-1400-term-3 --data-dir /var/lib/warren
+  warren log export quarantined-1201-1400-term-3 --data-dir /var/lib/warren
 
 This command is read-only, so it is safe to use while the node is running.
 
@@ -75,7 +75,7 @@ impl Export {
         let directory = self.data_directory.path()?.join("log");
         let files =
             ReadOnlyDirectory::open(&directory).map_err(|error| missing(&directory, &error))?;
-        let names = set_aside_names(&files).map_err(|error| missing(&directory, &error))?;
+        let names = quarantined_names(&files).map_err(|error| missing(&directory, &error))?;
         if !names.contains(&self.name) {
             let why = format!(
                 "{} has no quarantined records named {:?}",
@@ -91,7 +91,7 @@ impl Export {
                 printed = stdout::print(format!("{message}\n").as_bytes());
             }
         };
-        let skipped = export_set_aside(&files, &self.name, print).map_err(unreadable)?;
+        let skipped = export_quarantined(&files, &self.name, print).map_err(unreadable)?;
         printed?;
         if skipped == 0 {
             return Ok(());
@@ -108,10 +108,10 @@ impl Inspect {
         let files =
             ReadOnlyDirectory::open(&directory).map_err(|error| missing(&directory, &error))?;
         let found = inspect(&files).map_err(unreadable)?;
-        let set_aside = set_aside_names(&files).map_err(|error| missing(&directory, &error))?;
+        let quarantined = quarantined_names(&files).map_err(|error| missing(&directory, &error))?;
         let report = match self.output.format() {
-            Format::Text => text(&directory, &found, &set_aside),
-            Format::Json => format!("{:#}\n", report_json(&directory, &found, &set_aside)),
+            Format::Text => text(&directory, &found, &quarantined),
+            Format::Json => format!("{:#}\n", report_json(&directory, &found, &quarantined)),
         };
         stdout::print(report.as_bytes())?;
         if found.fault_count == 0 {
@@ -150,7 +150,7 @@ fn unreadable(error: OpenError) -> CommandError {
     CommandError::new(WHAT, code, error, hint)
 }
 
-fn text(directory: &Path, found: &Inspection, set_aside: &[String]) -> String {
+fn text(directory: &Path, found: &Inspection, quarantined: &[String]) -> String {
     let end = found
         .tail
         .as_ref()
@@ -166,7 +166,7 @@ fn text(directory: &Path, found: &Inspection, set_aside: &[String]) -> String {
     for fault in &found.faults {
         text += &format!("  {} at {}: {}\n", fault.file, fault.offset, fault.reason);
     }
-    for name in set_aside {
+    for name in quarantined {
         text += &format!("quarantine {name}\n");
     }
     text
@@ -183,7 +183,7 @@ fn end_text(tail: &Tail) -> String {
     text
 }
 
-fn report_json(directory: &Path, found: &Inspection, set_aside: &[String]) -> Value {
+fn report_json(directory: &Path, found: &Inspection, quarantined: &[String]) -> Value {
     let tail = found.tail.map(|tail| {
         json!({
             "file": file_name(tail.point.segment),
@@ -206,7 +206,7 @@ fn report_json(directory: &Path, found: &Inspection, set_aside: &[String]) -> Va
             "tail": tail,
             "fault_count": found.fault_count,
             "faults": faults,
-            "set_aside": set_aside,
+            "quarantined": quarantined,
         },
     })
 }

@@ -26,7 +26,7 @@
 //!
 //! | modules | purpose |
 //! | --- | --- |
-//! | [`writer`], [`set_aside`] | the log thread and its bounded queue; quarantining records before they are removed |
+//! | [`writer`], [`quarantine`] | the log thread and its bounded queue; quarantining records before they are removed |
 //! | [`log`], `archive`, [`inspection`] | appending, syncing, replicating and truncating; file access for backups; read-only checks |
 //! | [`piece`], `log_files`, [`corruption`] | reading records for followers; copying a whole log to another node; repairing corruption |
 //! | [`recovery`], [`retention`] | crash recovery; writing checkpoints and deleting segments |
@@ -52,13 +52,13 @@ pub mod log;
 mod log_files;
 mod options;
 pub mod piece;
+pub mod quarantine;
 mod random;
 pub mod reader;
 pub mod recovery;
 pub mod retention;
 mod running_reads;
 pub mod segment;
-pub mod set_aside;
 pub mod synced_end;
 pub mod writer;
 
@@ -76,12 +76,12 @@ pub use log::{Log, Record, RecordError};
 pub use log_files::{LogFile, begin_file, continue_file, has_log, receive_file, remove_log};
 pub use options::Options;
 pub use piece::{Piece, PieceReader};
+pub use quarantine::{quarantine_log, quarantined_names, read_quarantined};
 pub use random::Random;
 pub use reader::{LogReader, ReadError};
 pub use recovery::{Recovered, last_readable_record, owner_of_log, reader_of_segments};
 pub use retention::Retention;
 pub use segment::{Kind, LogEnd, LogPoint, MAX_PAYLOAD_LEN, Position, StampedRange, Tag};
-pub use set_aside::{read_set_aside, set_aside_log, set_aside_names};
 pub use writer::{
     AppendError, AppendGuard, AppendedRecord, Batch, Completion, LogHandle, LogWriter, Statistics,
 };

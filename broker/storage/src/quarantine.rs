@@ -6,8 +6,8 @@
 //!
 //! | files | content |
 //! | --- | --- |
-//! | `set-aside-<first index>-<last index>-term-<last term>.wal-<seq>` | a truncated log tail, at its original offsets in shortened segments |
-//! | `set-aside-log-<number>.<file>` | a whole log |
+//! | `quarantined-<first index>-<last index>-term-<last term>.wal-<seq>` | a truncated log tail, at its original offsets in shortened segments |
+//! | `quarantined-log-<number>.<file>` | a whole log |
 //!
 //! The part before the dot is the *name* of the quarantined set.
 
@@ -28,7 +28,7 @@ use crate::segment::{
 };
 use crate::synced_end;
 
-const PREFIX: &str = "set-aside-";
+const PREFIX: &str = "quarantined-";
 
 /// Suffix of the marker file that is created once a whole log has been quarantined.
 const COMPLETE: &str = "complete";
@@ -43,7 +43,7 @@ impl<D: Disk> Log<D> {
     ///
     /// # Errors
     /// After [`LogError::NoSpace`] the log is unchanged, and the caller may retry.
-    pub fn set_aside(&mut self, after: RecordId) -> Result<String, LogError> {
+    pub fn quarantine(&mut self, after: RecordId) -> Result<String, LogError> {
         self.sync()?;
         let last = self.last();
         let first = after.index + 1;
@@ -149,7 +149,7 @@ fn read_error(error: OpenError) -> LogError {
 ///
 /// # Errors
 /// A disk operation fails.
-pub fn set_aside_log(disk: &impl Disk) -> io::Result<Option<String>> {
+pub fn quarantine_log(disk: &impl Disk) -> io::Result<Option<String>> {
     let existing = disk.list()?;
     for file in existing.iter().filter(|file| is_unused_file(file)) {
         disk.remove(file)?;
@@ -198,7 +198,7 @@ fn name_for_log(existing: &[String], files: &[&str]) -> String {
 ///
 /// # Errors
 /// The directory cannot be read.
-pub fn set_aside_names(files: &impl Files) -> io::Result<Vec<String>> {
+pub fn quarantined_names(files: &impl Files) -> io::Result<Vec<String>> {
     let mut names = BTreeSet::new();
     for file in files.list()? {
         if let Some((name, _)) = file.split_once('.')
@@ -215,7 +215,7 @@ pub fn set_aside_names(files: &impl Files) -> io::Result<Vec<String>> {
 ///
 /// # Errors
 /// A disk operation fails, or another version wrote the files.
-pub fn read_set_aside<F: Files>(
+pub fn read_quarantined<F: Files>(
     files: &F,
     name: &str,
     mut visit: impl FnMut(Recovered),

@@ -95,7 +95,7 @@ pub(super) struct Network {
     /// Maximum delay of a frame in milliseconds.
     pub(super) delay_max: usize,
     /// True if the next piece of a log changes on its way.
-    pub(super) damages_piece: bool,
+    pub(super) corrupts_piece: bool,
 }
 
 impl Network {
@@ -110,7 +110,7 @@ impl Network {
             narrow: BTreeSet::new(),
             refuses: false,
             delay_max: USUAL_DELAY_MAX,
-            damages_piece: false,
+            corrupts_piece: false,
         }
     }
 
@@ -159,7 +159,7 @@ impl Network {
     pub(super) fn send(&mut self, connection: u64, from: Endpoint, mut frame: Frame) {
         if let Frame::FromLeader(FromLeader::Piece(received)) = &mut frame
             && !received.piece.records.is_empty()
-            && mem::take(&mut self.damages_piece)
+            && mem::take(&mut self.corrupts_piece)
         {
             let mut records = received.piece.records.to_vec();
             let byte = self.random.below(records.len());

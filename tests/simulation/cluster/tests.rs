@@ -16,13 +16,13 @@ const EVENTS_MIN: [(&str, usize); 22] = [
     ("installed", 500),
     ("copied logs", 50),
     ("recovered volumes", 100),
-    ("damage on all nodes", 1),
+    ("corruption on all nodes", 1),
     ("removed nodes", 5),
     ("renewed leases", 50),
     ("hand-overs", 10),
     ("repaired logs", 10),
     ("repaired checkpoints", 2),
-    ("damaged messages", 1),
+    ("corrupt messages", 1),
     ("twins with a new id", 5),
     ("growths after a loss", 3),
     ("recoveries with returning nodes", 3),
@@ -31,8 +31,8 @@ const EVENTS_MIN: [(&str, usize); 22] = [
     ("remaining cases", 10),
     ("lost and reported records", 20),
     ("stops for lost records", 5),
-    ("records set aside", 10),
-    ("logs set aside", 1),
+    ("records quarantined", 10),
+    ("logs quarantined", 1),
 ];
 
 fn machines(seed: u64) -> usize {

@@ -11,7 +11,7 @@ use warren_testkit::{Broker, Cluster, Connection, DataDirectory, HANG, to_queue,
 use crate::kills::CONFIG;
 use crate::shared_state::{body, next_confirm};
 
-const QUEUE: &str = "damaged";
+const QUEUE: &str = "corrupt";
 
 /// Messages between two faults.
 const MESSAGES: u64 = 300;
@@ -192,12 +192,12 @@ fn node_without_its_synced_end_counts_as_corrupt_until_it_is_proven() -> Result<
         let (_, content) = Slots::read(&fs::read(directory.join("members"))?)?;
         anyhow::Ok(content.corruption.is_some())
     };
-    ensure!(!is_corrupt()?, "the node is damaged before the fault");
+    ensure!(!is_corrupt()?, "the node is corrupt before the fault");
     let synced_end = directory.join("log/synced-end");
     fs::remove_file(&synced_end)?;
     setup.cluster.start_node(0)?;
     wait_until(HANG, || Ok(synced_end.exists()))?;
-    ensure!(is_corrupt()?, "the node has not saved its damage");
+    ensure!(is_corrupt()?, "the node has not saved its corruption");
     setup.cluster.start_node(1)?;
     setup.cluster.start_node(2)?;
     setup.check("no synced end")?;
@@ -251,7 +251,7 @@ fn nodes_with_different_corruption_repair_each_other() -> Result<()> {
     for node in 0..3 {
         setup.cluster.start_node(node)?;
     }
-    setup.check("a damaged record on each node")
+    setup.check("a corrupt record on each node")
 }
 
 /// A single broker has continued without a block of its log, or without its last segment.
@@ -334,7 +334,7 @@ fn same_block_on_all_nodes_costs_only_its_records() -> Result<()> {
         // The block is in at most two batches.
         let is_near = |number: &u64| number.abs_diff(150) < 2 * BATCH;
         ensure!(lost.contains(&150) && lost.iter().all(is_near), "{lost:?}");
-        ensure!(setup.has_problem("messages_damaged")?);
+        ensure!(setup.has_problem("messages_corrupt")?);
     }
     Ok(())
 }
@@ -366,7 +366,7 @@ fn one_intact_checkpoint_is_sufficient() -> Result<()> {
     for node in 0..3 {
         setup.cluster.start_node(node)?;
     }
-    setup.check("two damaged checkpoints")
+    setup.check("two corrupt checkpoints")
 }
 
 #[test]
@@ -557,7 +557,7 @@ fn new_node_is_not_ready_with_a_corrupt_copy() -> Result<()> {
     cluster.wait_until_ready(new)?;
     ensure!(
         fs::read(&copied)?[block.clone()] == intact[block],
-        "the copy is still damaged"
+        "the copy is still corrupt"
     );
     Ok(())
 }

@@ -147,11 +147,11 @@ fn heavy_corruption_costs_a_single_broker_only_corrupt_messages() -> Result<()> 
         let directory = DataDirectory::new()?;
         let broker = Broker::start_with(&directory, settings())?;
         let mut connection = Connection::with_channel(broker.address)?;
-        connection.declare_queues(["damaged"])?;
+        connection.declare_queues(["corrupt"])?;
         connection.confirm_select()?;
         let numbers = 0..MESSAGES;
         connection
-            .publish_all(numbers.map(|number| (to_queue("damaged"), true, body(round, number))))?;
+            .publish_all(numbers.map(|number| (to_queue("corrupt"), true, body(round, number))))?;
         while next_confirm(&mut connection)?.delivery_tag < MESSAGES {}
         broker.stop()?;
         flip_bits_of_bodies(directory.path(), 200, &mut random)?;
@@ -160,8 +160,8 @@ fn heavy_corruption_costs_a_single_broker_only_corrupt_messages() -> Result<()> 
         let mut connection = Connection::with_channel(broker.address)?;
         let mut next = 0;
         let mut missing = 0;
-        connection.declare_queue("damaged", true, true)?;
-        while let Some(message) = connection.get_to_acknowledge("damaged")? {
+        connection.declare_queue("corrupt", true, true)?;
+        while let Some(message) = connection.get_to_acknowledge("corrupt")? {
             while message.body != body(round, next) {
                 next += 1;
                 missing += 1;
@@ -170,7 +170,7 @@ fn heavy_corruption_costs_a_single_broker_only_corrupt_messages() -> Result<()> 
             next += 1;
         }
         missing += MESSAGES - next;
-        let corrupt = broker.metric("warren_log_damaged_messages_total")?;
+        let corrupt = broker.metric("warren_log_corrupt_messages_total")?;
         let lost_parts = broker.metric("warren_log_lost_parts_total")?;
         println!(
             "{missing} of {MESSAGES} messages lost, {corrupt} reported, and {lost_parts} parts of the log"

@@ -96,7 +96,7 @@ fn single_broker_reports_misdirected_messages_as_lost() -> Result<()> {
     misdirect(directory.path())?;
     expect_orders(&mut connection, &[0, 1, 3, 5])?;
     wait_until(HANG, || {
-        Ok(broker.metric("warren_log_damaged_messages_total")? >= 2.0)
+        Ok(broker.metric("warren_log_corrupt_messages_total")? >= 2.0)
     })
 }
 

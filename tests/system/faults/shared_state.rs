@@ -267,7 +267,7 @@ impl SharedState {
         };
         ensure!(
             message.body == body(publisher, number),
-            "message {number} of publisher {publisher} is damaged"
+            "message {number} of publisher {publisher} is corrupt"
         );
         self.history()
             .delivers(queue, publisher, number, message.redelivered);

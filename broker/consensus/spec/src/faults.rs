@@ -111,7 +111,7 @@ impl State {
         let node = &mut self.nodes[id];
         node.log = corruption.log;
         node.term = corruption.term;
-        node.set_aside = RecordIds::default();
+        node.quarantined = RecordIds::default();
         node.standing = if corruption.is_detected {
             Standing::Corrupt
         } else {

@@ -42,7 +42,7 @@ pub(crate) fn all(spec: &Spec) -> Vec<Property<Spec>> {
     if spec.bounds.wait_ends {
         properties.extend([
             Property::sometimes("two nodes commit after the wait", commits_after_wait),
-            Property::sometimes("a lost record is set aside", lost_record_is_set_aside),
+            Property::sometimes("a lost record is quarantined", lost_record_is_quarantined),
             Property::sometimes("a node stops and reports a loss", node_stops),
         ]);
     }
@@ -64,7 +64,7 @@ fn no_loss(_: &Spec, state: &State) -> bool {
 fn no_silent_loss(_: &Spec, state: &State) -> bool {
     let mut missing = confirmed_in_no_log(state);
     for node in &state.nodes {
-        missing = missing.without(node.set_aside);
+        missing = missing.without(node.quarantined);
     }
     missing.is_empty()
 }
@@ -122,7 +122,7 @@ fn commits_after_wait(_: &Spec, state: &State) -> bool {
     nodes.any(|node| node.log.at(node.commit).is_marked)
 }
 
-fn lost_record_is_set_aside(spec: &Spec, state: &State) -> bool {
+fn lost_record_is_quarantined(spec: &Spec, state: &State) -> bool {
     !confirmed_in_no_log(state).is_empty() && no_silent_loss(spec, state)
 }
 

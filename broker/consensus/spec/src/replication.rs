@@ -76,7 +76,7 @@ impl Spec {
         // The absent node can also return with the higher term, and then overwrites the other two nodes' records.
         let follower_has_mark = self.rules.own_mark_is_reported && node.log.has_mark_after(common);
         if leader_has_mark || follower_has_mark {
-            node.set_aside.add(node.log.ids().without(kept.ids()));
+            node.quarantined.add(node.log.ids().without(kept.ids()));
         }
         if common < node.commit {
             state.history.has_cut_known_commit = true;

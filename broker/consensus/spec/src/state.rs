@@ -20,7 +20,7 @@ pub(crate) struct Node {
     /// The log, on the volume.
     pub(crate) log: Log,
     /// The records that the node has truncated, quarantined and reported as a possible loss.
-    pub(crate) set_aside: RecordIds,
+    pub(crate) quarantined: RecordIds,
     pub(crate) standing: Standing,
     pub(crate) role: Role,
     /// The last record that the process knows to be committed. A restart forgets it, and only a proven process learns it.

@@ -53,7 +53,7 @@ const VERSION: u32 = 2;
 mod flag {
     pub(super) const COPIES_LOG: u32 = 1;
     pub(super) const LEADS_ALONE: u32 = 1 << 1;
-    pub(super) const SETS_LOG_ASIDE: u32 = 1 << 2;
+    pub(super) const QUARANTINES_LOG: u32 = 1 << 2;
     pub(super) const CORRUPT: u32 = 1 << 3;
     pub(super) const KNOWS_LAST_RECORD: u32 = 1 << 4;
     pub(super) const NEEDS_NEW_ID: u32 = 1 << 5;
@@ -196,7 +196,7 @@ pub enum OldRecords {
     /// Delete them: either the leader has them too, or they were never confirmed.
     Delete,
     /// Quarantine them in separate files and report it: they may have been confirmed, and the leader doesn't have them.
-    SetAside,
+    Quarantine,
 }
 
 /// The contents of the member file.
@@ -350,12 +350,12 @@ impl MemberFile {
         let knows_last_record = self
             .corruption
             .is_some_and(|corruption| corruption.last.is_some());
-        let sets_log_aside = self.pending_copy == Some(OldRecords::SetAside);
+        let quarantines_log = self.pending_copy == Some(OldRecords::Quarantine);
         let mut flags = 0;
         for (is_set, bit) in [
             (self.pending_copy.is_some(), flag::COPIES_LOG),
             (self.may_lead_alone, flag::LEADS_ALONE),
-            (sets_log_aside, flag::SETS_LOG_ASIDE),
+            (quarantines_log, flag::QUARANTINES_LOG),
             (self.corruption.is_some(), flag::CORRUPT),
             (knows_last_record, flag::KNOWS_LAST_RECORD),
             (self.needs_new_id, flag::NEEDS_NEW_ID),
@@ -469,8 +469,8 @@ impl MemberFile {
         let corruption = Corruption {
             last: has(flag::KNOWS_LAST_RECORD).then_some(last_before_corruption),
         };
-        let old_records = if has(flag::SETS_LOG_ASIDE) {
-            OldRecords::SetAside
+        let old_records = if has(flag::QUARANTINES_LOG) {
+            OldRecords::Quarantine
         } else {
             OldRecords::Delete
         };

@@ -29,7 +29,7 @@ fn file() -> MemberFile {
                 index: 1000,
             }),
         }),
-        pending_copy: Some(OldRecords::SetAside),
+        pending_copy: Some(OldRecords::Quarantine),
         may_lead_alone: true,
         membership: Membership {
             current: Members {

@@ -65,7 +65,7 @@ impl Fork {
         let is_replaced_safely =
             self.next_term > self.own_last.term && !is_later_era(self.next_term, self.common.term);
         if is_later_era(leader_term, self.common.term) && !is_replaced_safely {
-            OldRecords::SetAside
+            OldRecords::Quarantine
         } else {
             OldRecords::Delete
         }
@@ -276,7 +276,7 @@ impl Node {
         }
         // We can't locate the fork, but it can't be before the last known commit.
         if is_later_era(leader.term, self.file.committed.end().term) {
-            OldRecords::SetAside
+            OldRecords::Quarantine
         } else {
             OldRecords::Delete
         }
@@ -314,7 +314,7 @@ impl Node {
     }
 
     /// Reports that the old log has been quarantined. Start copying after the next [`Output::Save`](super::Output::Save).
-    pub fn old_log_is_set_aside(&mut self) {
+    pub fn old_log_is_quarantined(&mut self) {
         self.file.pending_copy = Some(OldRecords::Delete);
         self.save();
     }

@@ -291,7 +291,7 @@ impl Topology {
     /// may have been granted write access to it.
     pub fn may_access_vhost(&self, identity: &Identity, vhost: &str) -> bool {
         if matches!(identity, Identity::User(_))
-            && self.vhost(vhost).is_some_and(Vhost::belongs_to_team)
+            && self.vhost(vhost).is_some_and(Vhost::belongs_to_tenant)
         {
             return self.has_read_permission(identity, vhost);
         }

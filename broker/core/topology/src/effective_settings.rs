@@ -46,7 +46,9 @@ impl Topology {
         // it for their own limit, so it must not make the operator policy's limit drop messages.
         if settings.kind == QueueKind::Classic
             && options.has_limit_of_operator(&settings)
-            && self.vhost(&queue.vhost).is_some_and(Vhost::belongs_to_team)
+            && self
+                .vhost(&queue.vhost)
+                .is_some_and(Vhost::belongs_to_tenant)
         {
             settings.overflow = Overflow::RejectPublish;
         }

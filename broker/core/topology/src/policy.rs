@@ -58,7 +58,7 @@ impl Policy {
     ///
     /// # Errors
     /// Returns a user-facing message that says how to fix the policy.
-    pub(super) fn check_for_team(&self) -> Result<(), String> {
+    pub(super) fn check_for_tenant(&self) -> Result<(), String> {
         let has = |key| self.get(key).is_some();
         let drops_when_full = match self.get("overflow") {
             Some(overflow) => overflow.as_str() != Some("reject-publish"),
@@ -66,7 +66,7 @@ impl Policy {
                 self.apply_to != ApplyTo::Streams && (has("max-length") || has("max-length-bytes"))
             }
         };
-        let remedy = if has("expires") {
+        let fix = if has("expires") {
             "remove expires, and limit the number of queues instead"
         } else if self.operator && has("message-ttl") {
             "remove message-ttl, and limit the stored bytes instead"
@@ -76,7 +76,7 @@ impl Policy {
             return Ok(());
         };
         Err(format!(
-            "policy '{}' would drop messages and dead letters of a team: {remedy}",
+            "policy '{}' would drop a tenant's messages and dead letters: {fix}",
             self.name
         ))
     }

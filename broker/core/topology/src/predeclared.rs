@@ -32,7 +32,7 @@ pub(super) const MANAGED_BY: &str = "x-managed-by";
 
 impl Vhost {
     /// Returns whether the virtual host has the tag `predeclared`.
-    pub fn belongs_to_team(&self) -> bool {
+    pub fn belongs_to_tenant(&self) -> bool {
         self.has_tag(PREDECLARED_TAG)
     }
 
@@ -49,7 +49,7 @@ impl Vhost {
 impl Topology {
     /// Returns whether any virtual host has the tag `predeclared`.
     pub fn has_predeclared_vhost(&self) -> bool {
-        self.vhosts().any(Vhost::belongs_to_team)
+        self.vhosts().any(Vhost::belongs_to_tenant)
     }
 
     /// Answers a no-op redeclaration in a tenant's virtual host. Returns `None` if the normal rules
@@ -57,7 +57,7 @@ impl Topology {
     pub(super) fn repeated_declaration(&self, request: &Request) -> Option<Prepared> {
         let vhost = self
             .vhost(&request.vhost)
-            .filter(|it| it.belongs_to_team())?;
+            .filter(|it| it.belongs_to_tenant())?;
         match &request.action {
             Action::DeclareQueue(queue) if !queue.exclusive => {
                 self.repeated_queue(vhost, request, &queue.name)

@@ -15,7 +15,7 @@ use tokio_util::io::SyncIoBridge;
 use tracing::{debug, info, warn};
 use warren_platform::blocking;
 use warren_replication::{Member, NodeId, OfferedLog, OldRecords, RecordId, SharedMember};
-use warren_storage::{FileDisk, Retention, is_no_space, remove_log, set_aside_log};
+use warren_storage::{FileDisk, Retention, is_no_space, quarantine_log, remove_log};
 use warren_telemetry::problems::ProblemKind;
 
 use super::LocalNode;
@@ -147,16 +147,16 @@ impl LocalNode {
         }
         // Persist the decision first. Otherwise, after a crash, this node would vote as if it had never had the records.
         self.member_file_is_saved().await;
-        if pending_copy() == Some(OldRecords::SetAside) {
+        if pending_copy() == Some(OldRecords::Quarantine) {
             *self.offered_log.lock() = OfferedLog::Replaced;
             let directory = directory.to_owned();
-            let set_aside = move || anyhow::Ok(set_aside_log(&FileDisk::open(directory)?)?);
-            let name = blocking::run(set_aside).await??;
+            let quarantine = move || anyhow::Ok(quarantine_log(&FileDisk::open(directory)?)?);
+            let name = blocking::run(quarantine).await??;
             warn!(
                 name,
                 "quarantined the local message log, because the leader does not have its last records"
             );
-            consensus.step(Member::old_log_is_set_aside);
+            consensus.step(Member::old_log_is_quarantined);
             self.member_file_is_saved().await;
         }
         Ok(())
@@ -264,7 +264,7 @@ fn describe_failure(error: &anyhow::Error) -> String {
     let mut causes = error.chain();
     let is_full = causes.any(|cause| cause.downcast_ref::<io::Error>().is_some_and(is_no_space));
     let remedy = if is_full {
-        "The volume is full. Enlarge it to the size of the leader's volume plus the size of any log/set-aside-* files"
+        "The volume is full. Enlarge it to the size of the leader's volume plus the size of any log/quarantined-* files"
     } else {
         "Check the connection to the leader, and the disks of both nodes"
     };

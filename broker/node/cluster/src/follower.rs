@@ -393,7 +393,7 @@ impl Copier {
         if self.log.waits_for_space() {
             self.wait_for_space();
         }
-        if let Some(name) = self.log.take_set_aside() {
+        if let Some(name) = self.log.take_quarantined() {
             warn!(name, "quarantined records that the leader does not have");
         }
         if let Some(reason) = self.log.take_refusal() {

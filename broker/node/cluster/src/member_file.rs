@@ -190,7 +190,7 @@ mod tests {
         .expect("written");
         let error = StoredMemberFile::open(directory.path(), true)
             .err()
-            .expect("damaged");
+            .expect("corrupt");
         assert!(format!("{error:#}").contains("corrupt"), "{error:#}");
     }
 }

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use tracing::debug;
 use warren_platform::blocking;
 use warren_replication::{Member, SharedMember};
-use warren_storage::{ReadOnlyDirectory, set_aside_names};
+use warren_storage::{ReadOnlyDirectory, quarantined_names};
 use warren_telemetry::problems::{ProblemKind, Problems};
 
 use super::LocalNode;
@@ -46,12 +46,12 @@ pub(super) async fn report_stop(node: Arc<LocalNode>) {
 }
 
 /// Raises a health issue while `log_dir` contains quarantined records. Never returns.
-pub(super) async fn report_set_aside(problems: Problems, log_dir: PathBuf) {
+pub(super) async fn report_quarantined(problems: Problems, log_dir: PathBuf) {
     loop {
         let directory = log_dir.clone();
-        let search = move || anyhow::Ok(set_aside_names(&ReadOnlyDirectory::open(directory)?)?);
+        let search = move || anyhow::Ok(quarantined_names(&ReadOnlyDirectory::open(directory)?)?);
         match blocking::run(search).await {
-            Ok(Ok(names)) if names.is_empty() => problems.clear(ProblemKind::RecordsSetAside),
+            Ok(Ok(names)) if names.is_empty() => problems.clear(ProblemKind::RecordsQuarantined),
             Ok(Ok(names)) => {
                 let message = format!(
                     "confirmed messages may be lost: the other nodes elected a leader while this node was away, and that \
@@ -60,7 +60,7 @@ pub(super) async fn report_set_aside(problems: Problems, log_dir: PathBuf) {
                     log_dir.display(),
                     names.join(", ")
                 );
-                problems.set(ProblemKind::RecordsSetAside, message);
+                problems.set(ProblemKind::RecordsQuarantined, message);
             }
             // A new node has no log yet.
             Ok(Err(error)) => debug!(

@@ -72,7 +72,10 @@ impl Cluster {
             .unwrap_or_default();
         let node = LocalNode::start(config, dialer, &ports, member, terms, found.corruption())?;
         let log_dir = config.data_dir.join("log");
-        tokio::spawn(problems::report_set_aside(ports.problems.clone(), log_dir));
+        tokio::spawn(problems::report_quarantined(
+            ports.problems.clone(),
+            log_dir,
+        ));
         let restored = async {
             match found {
                 LogAtStart::Opened(opened) => Ok(opened),

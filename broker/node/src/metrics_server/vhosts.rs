@@ -58,7 +58,7 @@ const VHOST_FAMILIES: [VhostFamily; 12] = [
             "predeclared",
             "1 for each virtual host tagged predeclared, meaning it belongs to the tenant namespace of the same name",
         ),
-        |vhost, _| vhost.belongs_to_team().then_some(1),
+        |vhost, _| vhost.belongs_to_tenant().then_some(1),
     ),
     (
         Family::gauge(
@@ -67,7 +67,7 @@ const VHOST_FAMILIES: [VhostFamily; 12] = [
         ),
         |vhost, _| {
             vhost
-                .belongs_to_team()
+                .belongs_to_tenant()
                 .then(|| vhost.has_unready_declarations().into())
         },
     ),
@@ -115,7 +115,7 @@ const VHOST_FAMILIES: [VhostFamily; 12] = [
                 .undeliverable_dead_letters
                 .get(vhost.name())
                 .map_or(0, |queues| queues.len() as u64);
-            (count > 0 || vhost.belongs_to_team()).then_some(count)
+            (count > 0 || vhost.belongs_to_tenant()).then_some(count)
         },
     ),
     (
@@ -174,7 +174,7 @@ fn unroutable(vhost: &Vhost, handles: &MonitoringHandles) -> Option<Drops> {
 
 fn exported(vhost: &Vhost, drops: Drops) -> Option<Drops> {
     // Export tenants' series from 0, because Prometheus misses the first increase of a new series.
-    (drops.count > 0 || vhost.belongs_to_team()).then_some(drops)
+    (drops.count > 0 || vhost.belongs_to_tenant()).then_some(drops)
 }
 
 /// Writes the metrics of the selected virtual hosts in Prometheus' text format.

@@ -44,7 +44,7 @@ pub enum ProblemKind {
     /// has moved on without it.
     NodeStopped,
     /// A node has quarantined records that the leader lacks and that may have been confirmed.
-    RecordsSetAside,
+    RecordsQuarantined,
     /// The leader can't replicate its records to a majority.
     CommitsStalled,
     /// Messages are corrupt on disk, and no node has an intact copy.
@@ -89,7 +89,7 @@ impl ProblemKind {
         Self::FilesMissing,
         Self::SecondCluster,
         Self::NodeStopped,
-        Self::RecordsSetAside,
+        Self::RecordsQuarantined,
         Self::CommitsStalled,
         Self::NoLeader,
         Self::QuorumLost,
@@ -145,12 +145,12 @@ impl ProblemKind {
             Self::FollowerLags => "follower_lags",
             Self::FilesMissing => "files_missing",
             Self::NodeStopped => "node_stopped",
-            Self::RecordsSetAside => "records_set_aside",
+            Self::RecordsQuarantined => "records_quarantined",
             Self::CommitsStalled => "commits_stalled",
-            Self::MessagesCorrupt => "messages_damaged",
+            Self::MessagesCorrupt => "messages_corrupt",
             Self::MessageUnavailable => "message_unavailable",
             Self::RepairFailed => "repair_failed",
-            Self::CheckpointCorrupt => "checkpoint_damaged",
+            Self::CheckpointCorrupt => "checkpoint_corrupt",
             Self::BackupFailed => "backup_failed",
             Self::BackupUnverified => "backup_unverified",
             Self::BackupWindowBroken => "backup_window_broken",

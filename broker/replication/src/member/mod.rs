@@ -554,9 +554,9 @@ impl Member {
         has_begun
     }
 
-    /// See [`Node::old_log_is_set_aside`].
-    pub fn old_log_is_set_aside(&mut self) {
-        self.node.old_log_is_set_aside();
+    /// See [`Node::old_log_is_quarantined`].
+    pub fn old_log_is_quarantined(&mut self) {
+        self.node.old_log_is_quarantined();
     }
 
     /// Resumes with a repaired or freshly copied log, given its terms and membership. The node can then acknowledge records and

@@ -67,7 +67,7 @@ impl Member {
         // An unproven clone could still fail before a majority holds the original's records.
         let is_unproven_copy = !twin.is_proven && !self.node.has_moved();
         let old_records = if may_lack_records || is_unproven_copy {
-            OldRecords::SetAside
+            OldRecords::Quarantine
         } else {
             OldRecords::Delete
         };
@@ -120,11 +120,11 @@ mod tests {
     }
 
     #[test]
-    fn twin_sets_its_log_aside_if_the_other_one_is_unproven_or_in_a_later_era() {
+    fn twin_quarantines_its_log_if_the_other_one_is_unproven_or_in_a_later_era() {
         for (term, is_proven, fate) in [
             (7, true, OldRecords::Delete),
-            (7, false, OldRecords::SetAside),
-            (1 << 40, true, OldRecords::SetAside),
+            (7, false, OldRecords::Quarantine),
+            (1 << 40, true, OldRecords::Quarantine),
         ] {
             let mut member = member(&[2, 3], &[]);
             assert!(member.found_twin(Rank {

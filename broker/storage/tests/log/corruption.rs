@@ -277,7 +277,7 @@ fn corrupt_log_ends_where_recovery_would_end_it() {
     assert_eq!(
         last_after(&[synced, unsynced]),
         mark.index - 1,
-        "more damage"
+        "more corruption"
     );
 }
 

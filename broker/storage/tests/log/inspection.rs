@@ -102,7 +102,7 @@ fn corruption_before_the_checkpoint_is_reported() {
         [("wal-00000001", u64::from(at.offset) - 40)]
     );
     let opened = Log::open(disk, small(SEGMENT_LEN, 9), |_| {});
-    assert!(opened.is_ok(), "opening does not read the damaged segment");
+    assert!(opened.is_ok(), "opening does not read the corrupt segment");
 }
 
 #[test]

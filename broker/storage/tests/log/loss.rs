@@ -44,7 +44,7 @@ fn open(disk: &FaultyDisk, seed: u64) -> (Log<FaultyDisk>, Found) {
         }
         Recovered::Corrupt { position, .. } => found.corrupt.push(position),
     });
-    (log.expect("it opens with any damage"), found)
+    (log.expect("it opens with any corruption"), found)
 }
 
 /// Appends `count` records numbered from `first`, and returns their positions.
@@ -100,7 +100,7 @@ fn only_the_corrupt_records_are_lost() {
     assert_eq!(
         found.records.len(),
         96,
-        "the log continues behind the damage"
+        "the log continues behind the corruption"
     );
 }
 
@@ -296,7 +296,7 @@ fn full_volume_needs_no_second_copy_of_the_checkpoint() {
 /// Whatever the corruption, recovery must succeed and return every intact record.
 #[test]
 fn log_opens_after_random_corruption() {
-    for_each_seed(300, "log_opens_after_random_damage", |seed| {
+    for_each_seed(300, "log_opens_after_random_corruption", |seed| {
         let mut random = Random(seed);
         let disk = FaultyDisk::new(512);
         let mut places = BTreeMap::new();

@@ -17,7 +17,7 @@ fn open(disk: FaultyDisk, segment_len: u32, seed: u64) -> (Log<FaultyDisk>, Vec<
             Recovered::Record {
                 tag, id, payload, ..
             } => found.push((id, (tag, payload))),
-            other => panic!("a log without checkpoints and damage gave {other:?}"),
+            other => panic!("a log without checkpoints and corruption gave {other:?}"),
         },
     );
     (log.unwrap(), found)

@@ -24,7 +24,7 @@ pub(crate) fn open<D: Disk>(disk: D, options: Options) -> Result<(Log<D>, Vec<It
     let mut found = Vec::new();
     let log = Log::open(disk, options, |recovered| match recovered {
         Recovered::Record { tag, payload, .. } => found.push((tag, payload)),
-        other => panic!("a log without checkpoints and damage gave {other:?}"),
+        other => panic!("a log without checkpoints and corruption gave {other:?}"),
     })?;
     Ok((log, found))
 }

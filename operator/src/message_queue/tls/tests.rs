@@ -106,7 +106,7 @@ fn a_certificate_is_renewed_after_two_thirds_of_its_lifetime() {
 }
 
 #[test]
-fn a_certificate_with_other_names_another_ca_or_damage_is_replaced() {
+fn a_certificate_with_other_names_another_ca_or_corruption_is_replaced() {
     let names = names();
     let made = renew(&StoredCertificates::default(), &at(&names, 0, None)).unwrap();
     let other = renew(&StoredCertificates::default(), &at(&names, 0, None)).unwrap();
@@ -425,9 +425,9 @@ enum Event {
     AuthoritySecretDeleted,
     AuthorityKeysLost,
     NewestKeyLost,
-    NewestAuthorityDamaged,
+    NewestAuthorityCorrupt,
     CertificateSecretDeleted,
-    CertificateDamaged,
+    CertificateCorrupt,
 }
 
 impl World {
@@ -452,12 +452,12 @@ impl World {
             Event::AuthoritySecretDeleted => *ca = PemPair::default(),
             Event::AuthorityKeysLost => ca.key.clear(),
             Event::NewestKeyLost => ca.key = ca.key.replacen("PRIVATE", "PUBLIC", 1),
-            Event::NewestAuthorityDamaged => ca.certificate = ca.certificate.replacen("MII", "", 1),
+            Event::NewestAuthorityCorrupt => ca.certificate = ca.certificate.replacen("MII", "", 1),
             Event::CertificateSecretDeleted => {
                 *leaf = PemPair::default();
                 *trust_bundle = String::new();
             }
-            Event::CertificateDamaged => leaf.certificate.truncate(300),
+            Event::CertificateCorrupt => leaf.certificate.truncate(300),
         }
         if !matches!(event, Event::Annotated(_) | Event::Lifetimes(_)) {
             self.excuse();
@@ -501,9 +501,9 @@ fn some_event(lifetimes: impl Strategy<Value = Lifetimes>) -> impl Strategy<Valu
             Event::AuthoritySecretDeleted,
             Event::AuthorityKeysLost,
             Event::NewestKeyLost,
-            Event::NewestAuthorityDamaged,
+            Event::NewestAuthorityCorrupt,
             Event::CertificateSecretDeleted,
-            Event::CertificateDamaged,
+            Event::CertificateCorrupt,
         ]),
     ]
 }

@@ -4,8 +4,8 @@ use warren_replication::{
     LogTerms, Member, Membership, Node, OfferedLog, OldRecords, SharedMember,
 };
 use warren_storage::{
-    CorruptPart, LogError, OpenError, Options, reader_of_segments, receive_file, remove_log,
-    set_aside_log,
+    CorruptPart, LogError, OpenError, Options, quarantine_log, reader_of_segments, receive_file,
+    remove_log,
 };
 
 use super::{Environment, Process, Stage, open_log};
@@ -46,7 +46,7 @@ impl Process {
         }
     }
 
-    /// Returns whether the old log may be deleted. Sets it aside if it has records that the leader lacks.
+    /// Returns whether the old log may be deleted. Quarantines it if it has records that the leader lacks.
     fn prepare_copy(&mut self) -> bool {
         let Some(old_records) = self.consensus.node(Node::pending_copy) else {
             self.needs_files = true;
@@ -55,11 +55,11 @@ impl Process {
         if !self.consensus.node(Node::is_saved) {
             return false;
         }
-        if old_records == OldRecords::SetAside {
+        if old_records == OldRecords::Quarantine {
             self.offered_log = OfferedLog::Replaced;
             self.durable = LogTerms::default();
-            set_aside_log(&self.disk).expect("the disk works");
-            self.consensus.step(Member::old_log_is_set_aside);
+            quarantine_log(&self.disk).expect("the disk works");
+            self.consensus.step(Member::old_log_is_quarantined);
         }
         old_records == OldRecords::Delete
     }

@@ -136,7 +136,7 @@ impl World {
             Fault::BrokenConnections => self.network.break_some(),
             Fault::SmallPackets => _ = self.network.narrow.insert(number),
             Fault::SlowNetwork => self.network.delay_max = self.random.pick(&[20, 100, 600]),
-            Fault::CorruptPiece => self.network.damages_piece = true,
+            Fault::CorruptPiece => self.network.corrupts_piece = true,
             Fault::HealedNetwork => self.network.heal(),
             Fault::SlowDisk => self.slow_disk_down(number),
             Fault::FastDisks => self.speed_disks_up(),

@@ -345,7 +345,7 @@ impl World {
         self.ledger.confirmed.extend(leader.released.drain(..));
         let corrupt = mem::take(&mut leader.bodies.corrupt);
         if corrupt > 0 {
-            self.coverage.add("damaged messages", corrupt);
+            self.coverage.add("corrupt messages", corrupt);
         }
         Some(result)
     }
@@ -433,7 +433,7 @@ impl World {
         {
             assert!(
                 self.ledger.has_accepted_loss,
-                "a leader serves without damaged records"
+                "a leader serves without corrupt records"
             );
             self.clients.accept_loss();
         }
@@ -462,7 +462,7 @@ impl World {
         }
         self.clients.check_all_delivered();
         self.check_states();
-        (0..self.machines.len()).for_each(|number| self.save_set_aside(number));
+        (0..self.machines.len()).for_each(|number| self.save_quarantined(number));
         self.check_lost_records(&[self.machines[0].durable]);
         self.coverage.add("clusters", 1);
         self.coverage

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use warren_replication::{Change, Membership, RecordId, SharedMember, Stop};
-use warren_storage::{Disk, FaultyDisk, Options, Recovered, read_set_aside, set_aside_names};
+use warren_storage::{Disk, FaultyDisk, Options, Recovered, quarantined_names, read_quarantined};
 
 use super::World;
 use super::machine::empty_disk;
@@ -40,13 +40,13 @@ impl World {
                 self.empty_volume(number);
             }
             Some(Stop::LeaderLacksRecords { .. }) if is_healed => {
-                self.save_set_aside(number);
+                self.save_quarantined(number);
                 let disk = self.machines[number].disk.restart();
                 self.save_log(&disk);
                 self.empty_volume(number);
             }
             _ if is_healed => {
-                self.save_set_aside(number);
+                self.save_quarantined(number);
                 self.remove_lost_member();
                 self.recover_without_majority();
             }
@@ -66,20 +66,20 @@ impl World {
         machine.is_bad = was_bad || self.healed_at.is_some();
     }
 
-    /// Reads the records that a node has set aside, and deletes their files.
-    pub(super) fn save_set_aside(&mut self, number: usize) {
+    /// Reads the records that a node has quarantined, and deletes their files.
+    pub(super) fn save_quarantined(&mut self, number: usize) {
         let disk = self.machines[number].disk.clone();
-        for name in set_aside_names(&disk).expect("the disk works") {
+        for name in quarantined_names(&disk).expect("the disk works") {
             self.trace(number, &name);
-            let is_whole_log = name.starts_with("set-aside-log-");
+            let is_whole_log = name.starts_with("quarantined-log-");
             if !is_whole_log {
-                let read = read_set_aside(&disk, &name, |found| {
+                let read = read_quarantined(&disk, &name, |found| {
                     if let Recovered::Record { id, .. } = found {
                         self.saved_records.records.insert(id);
                     }
                 });
                 read.expect("the disk works");
-                self.coverage.add("records set aside", 1);
+                self.coverage.add("records quarantined", 1);
             }
             let log = FaultyDisk::new(4096);
             for file in disk.names() {
@@ -90,7 +90,7 @@ impl World {
             }
             if is_whole_log {
                 self.save_log(&log);
-                self.coverage.add("logs set aside", 1);
+                self.coverage.add("logs quarantined", 1);
             }
         }
     }
@@ -153,7 +153,7 @@ impl World {
         }
         let mut ends = Vec::new();
         for number in 0..self.machines.len() {
-            self.save_set_aside(number);
+            self.save_quarantined(number);
             ends.push(self.machines[number].durable);
         }
         // The other nodes stop and keep their logs.

@@ -9,7 +9,7 @@ use warren_replication::{
     Ballot, Event, Membership, Node, NodeId, OldRecords, RecordId, Resignation, SharedMember, Stop,
     WAIT,
 };
-use warren_storage::set_aside_names;
+use warren_storage::quarantined_names;
 
 use super::World;
 use super::ledger::{ProcessHistory, Term, Vote};
@@ -297,10 +297,10 @@ impl World {
             "machine {number} removes record {}, and knows that it is committed",
             machine.known_commit
         );
-        let set_aside = set_aside_names(&machine.disk).expect("the disk works");
+        let quarantined = quarantined_names(&machine.disk).expect("the disk works");
         let removed_terms = self.ledger.other_terms(machine.durable, end);
         assert!(
-            removed_terms.iter().all(|term| !term.has_mark) || !set_aside.is_empty(),
+            removed_terms.iter().all(|term| !term.has_mark) || !quarantined.is_empty(),
             "machine {number} deletes the records of an election after the wait"
         );
     }
@@ -323,9 +323,9 @@ impl World {
             && process.view().stopped.is_none()
             && !self.ledger.contains(leader_end, end)
             && leader_terms.last().is_some_and(|term| term.has_mark);
-        let set_aside = set_aside_names(&self.machines[number].disk).expect("the disk works");
-        let keeps_records = !set_aside.is_empty()
-            || process.consensus.node(Node::pending_copy) == Some(OldRecords::SetAside);
+        let quarantined = quarantined_names(&self.machines[number].disk).expect("the disk works");
+        let keeps_records = !quarantined.is_empty()
+            || process.consensus.node(Node::pending_copy) == Some(OldRecords::Quarantine);
         assert!(
             keeps_records || !may_lose_records,
             "machine {number} deletes a log whose last record {end} the leader lacks"

@@ -231,7 +231,7 @@ impl World {
             }
         }
         if self.machines.iter().all(|machine| machine.is_bad) {
-            self.coverage.add("damage on all nodes", 1);
+            self.coverage.add("corruption on all nodes", 1);
         }
     }
 }
@@ -271,7 +271,7 @@ fn segments(disk: &FaultyDisk) -> Vec<String> {
 fn log_files(disk: &FaultyDisk) -> Vec<String> {
     let mut names = disk.names();
     names.retain(|name| {
-        name != MEMBER_FILE && !name.starts_with("spare-") && !name.starts_with("set-aside-")
+        name != MEMBER_FILE && !name.starts_with("spare-") && !name.starts_with("quarantined-")
     });
     names
 }

@@ -375,7 +375,7 @@ impl State {
         };
         serde_json::from_str(&text)
             .map(Some)
-            .with_context(|| format!("{} is damaged: stop the cluster", path.display()))
+            .with_context(|| format!("{} is corrupt: stop the cluster", path.display()))
     }
 
     /// Replaces the file atomically, so that readers never see a partial state.
@@ -419,10 +419,10 @@ mod tests {
     #[test]
     fn cluster_with_a_corrupt_state_can_be_removed() -> Result<()> {
         let clusters = tempfile::tempdir()?;
-        let cluster = clusters.path().join("damaged-state");
+        let cluster = clusters.path().join("corrupt-state");
         std::fs::create_dir(&cluster)?;
         std::fs::write(cluster.join(STATE), "")?;
-        down(&cluster, "damaged-state")?;
+        down(&cluster, "corrupt-state")?;
         assert!(!cluster.exists());
         Ok(())
     }

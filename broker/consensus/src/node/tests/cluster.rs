@@ -49,7 +49,7 @@ pub(super) struct Cluster {
     /// The link of each follower.
     links: BTreeMap<u64, Link>,
     /// The nodes that have quarantined records.
-    pub(super) set_aside: Vec<u64>,
+    pub(super) quarantined: Vec<u64>,
 }
 
 impl Cluster {
@@ -206,7 +206,7 @@ impl Cluster {
             };
             match self.node(follower).accept(NodeId(leader), &batch) {
                 Accepted::Write | Accepted::Known => link.last = last,
-                Accepted::Cut(OldRecords::SetAside) => self.set_aside.push(follower),
+                Accepted::Cut(OldRecords::Quarantine) => self.quarantined.push(follower),
                 Accepted::Cut(OldRecords::Delete) => {}
                 Accepted::Refused => return,
             }

@@ -45,7 +45,7 @@ fn restarted_majority_waits_for_the_third_node() {
 
     cluster.start(C);
     assert_eq!(cluster.leader_after(SOON), Some(leader));
-    assert!(cluster.node(C).is_proven() && cluster.set_aside.is_empty());
+    assert!(cluster.node(C).is_proven() && cluster.quarantined.is_empty());
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn node_that_knows_lost_commits_stops_and_keeps_them() {
 }
 
 #[test]
-fn only_an_election_after_the_wait_makes_a_node_set_records_aside() {
+fn only_an_election_after_the_wait_makes_a_node_quarantine_records() {
     for has_waited in [false, true] {
         let mut cluster = Cluster::new(&[A, B, C]);
         cluster.paused.extend([B, C]);
@@ -201,7 +201,7 @@ fn only_an_election_after_the_wait_makes_a_node_set_records_aside() {
         assert!(cluster.leader_after(WAIT + SOON).is_some());
         cluster.start(A);
         cluster.leader_after(SOON);
-        assert_eq!(cluster.set_aside == [A], has_waited);
+        assert_eq!(cluster.quarantined == [A], has_waited);
         assert!(cluster.node(A).is_proven());
     }
 }
@@ -310,7 +310,7 @@ fn uncommitted_records_of_a_replaced_leader_are_no_loss_after_a_later_wait() {
     assert!(cluster.leader_after(WAIT + SOON).is_some());
     cluster.start(A);
     cluster.leader_after(SOON);
-    assert!(cluster.node(A).is_proven() && cluster.set_aside.is_empty());
+    assert!(cluster.node(A).is_proven() && cluster.quarantined.is_empty());
 }
 
 /// Creates two diverged timelines. A and C elect a leader after the wait. Then A is rolled back to a stale volume and elects
@@ -386,7 +386,7 @@ fn log_is_replaced_according_to_the_history_of_the_leader() {
         (6, &[2], Some(OldRecords::Delete)),
         (9, &[LATER_ERA], Some(OldRecords::Delete)),
         (6, &[2, LATER_ERA], Some(OldRecords::Delete)),
-        (6, &[LATER_ERA], Some(OldRecords::SetAside)),
+        (6, &[LATER_ERA], Some(OldRecords::Quarantine)),
         (4, &[LATER_ERA], None),
     ] {
         let mut records = LogTerms::default();

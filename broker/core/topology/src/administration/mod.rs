@@ -586,8 +586,8 @@ impl Topology {
             priority: declared.priority,
             definition: declared.definition.clone(),
         };
-        if vhost.belongs_to_team() {
-            policy.check_for_team().map_err(precondition)?;
+        if vhost.belongs_to_tenant() {
+            policy.check_for_tenant().map_err(precondition)?;
         }
         let freed = replaced.map_or(0, |replaced| replaced.memory_bytes());
         self.check_policy_memory(&policy, freed)?;

@@ -148,7 +148,7 @@ fn user_who_may_declare_repeats_only_managed_objects_with_other_arguments() {
 }
 
 #[test]
-fn publisher_of_another_team_does_not_see_the_virtual_host() {
+fn publisher_of_another_tenant_does_not_see_the_virtual_host() {
     for (tag, read, sees) in [
         ("predeclared", "", false),
         ("predeclared", "^q$", true),

@@ -325,7 +325,7 @@ impl Restore {
         let is_of_team = stored
             .topology()
             .vhost(vhost)
-            .is_some_and(|it| it.belongs_to_team());
+            .is_some_and(|it| it.belongs_to_tenant());
         ensure!(
             !is_of_team || current.vhost(vhost).is_some(),
             "virtual host '{vhost}' belongs to a tenant, so only the operator can create it. Apply the tenant's Queues and \

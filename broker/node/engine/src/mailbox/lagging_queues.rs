@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn publisher_finds_the_queue_that_it_outruns() {
+    fn publisher_finds_the_queue_that_lags_behind_it() {
         let lagging = LaggingQueues::default();
         assert_eq!(lagging.find(&[publish_to(1)]), None);
         lagging.set(&[QueueId(1)].into());

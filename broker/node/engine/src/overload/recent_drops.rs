@@ -39,7 +39,7 @@ pub struct RecentDrops {
 impl RecentDrops {
     /// Loads the drops of earlier leaders, and stores new ones until the node stops.
     pub fn start(self, tasks: &TaskTracker, stopping: &Stopping) {
-        for last in self.of_teams(self.stored()) {
+        for last in self.of_tenants(self.stored()) {
             self.quotas.dropped.restore(&last);
         }
         let mut stopping = stopping.subscribe();
@@ -54,7 +54,7 @@ impl RecentDrops {
     async fn keep_storing(&self) {
         loop {
             self.quotas.dropped.changed().await;
-            let recent = self.of_teams(self.quotas.dropped.recent());
+            let recent = self.of_tenants(self.quotas.dropped.recent());
             if !recent.is_empty() {
                 self.store(recent).await;
             }
@@ -62,12 +62,12 @@ impl RecentDrops {
         }
     }
 
-    fn of_teams(&self, mut drops: Vec<LastDrop>) -> Vec<LastDrop> {
+    fn of_tenants(&self, mut drops: Vec<LastDrop>) -> Vec<LastDrop> {
         let topology = self.topology.load();
         drops.retain(|it| {
             topology
                 .vhost(&it.vhost)
-                .is_some_and(Vhost::belongs_to_team)
+                .is_some_and(Vhost::belongs_to_tenant)
         });
         drops
     }

@@ -118,7 +118,7 @@ impl LogMetrics {
             )?,
             corrupt_messages: counter(
                 registry,
-                "warren_log_damaged_messages_total",
+                "warren_log_corrupt_messages_total",
                 "Messages removed from queues because they were corrupt on disk",
             )?,
             lost_parts: counter(
