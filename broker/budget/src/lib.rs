@@ -18,6 +18,8 @@
 //!       └─ virtual host "mail", user "worker" ─ connection
 //! ```
 //!
+//! `GET /api/warren/memory` and the UI's node page show this tree.
+//!
 //! All classes draw on the same free memory, and [`Budget::usage`] says how much each can have right
 //! now. When a class is exhausted and waiting wouldn't help, [`select_victims`] decides whom to
 //! disconnect.

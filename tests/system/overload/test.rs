@@ -1,5 +1,5 @@
 //! Brokers with little memory and clients that use as much of it as they can. The broker must not end,
-//! and another tenant must be able to publish.
+//! and another tenant must be able to publish and keep its confirmed messages.
 //!
 //! A broker that survives each kind of load alone can still fail if several use its memory at once. The
 //! tests therefore also run random combinations. `WARREN_SEED=7 make test-long FILTER='binary(overload)'` repeats the combination of a failed test.
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use load::{Load, Tenant};
-use neighbour::Neighbour;
+use neighbour::{Neighbour, Report};
 use warren_storage::Random;
 use warren_testkit::sample::{first_seed, sample_size};
 use warren_testkit::{Broker, DataDirectory, HANG, MemoryGroup, Settings, request_as, wait_until};
@@ -70,7 +70,7 @@ fn run(limit: u64, loads: &[Load], seed: u64) -> Result<String> {
         ..Settings::default()
     };
     let mut broker = Broker::start_with(&directory, settings)?;
-    let (peak, wait) = match survive(&mut broker, loads, seed) {
+    let (peak, neighbour) = match survive(&mut broker, loads, seed) {
         Ok(measured) => measured,
         Err(error) => return Err(error.context(describe(&mut broker, &group)?)),
     };
@@ -81,7 +81,9 @@ fn run(limit: u64, loads: &[Load], seed: u64) -> Result<String> {
         broker.http("/livez")?.0.contains("200"),
         "the broker is not alive after a restart"
     );
+    neighbour.check_messages(broker.address)?;
     broker.kill()?;
+    let wait = neighbour.longest_wait;
     Ok(format!(
         "{} MiB: peak {} MiB, another tenant waited {wait:?} at most, {loads:?}",
         limit / MIB,
@@ -89,9 +91,9 @@ fn run(limit: u64, loads: &[Load], seed: u64) -> Result<String> {
     ))
 }
 
-/// Runs the loads, and then deletes their virtual host. Returns the broker's maximum memory and the
-/// longest time that another tenant waited for a confirm.
-fn survive(broker: &mut Broker, loads: &[Load], seed: u64) -> Result<(u64, Duration)> {
+/// Runs the loads, and then deletes their virtual host. Returns the broker's maximum memory and what
+/// another tenant experienced.
+fn survive(broker: &mut Broker, loads: &[Load], seed: u64) -> Result<(u64, Report)> {
     let neighbour = Neighbour::start(broker.address)?;
     let tenant = Tenant::start(broker, loads, seed);
     let mut peak = 0;
@@ -105,10 +107,10 @@ fn survive(broker: &mut Broker, loads: &[Load], seed: u64) -> Result<(u64, Durat
     // would. This also closes the tenant's connections.
     let deleted = tenant.stop_after(|| delete(broker, "vhosts/tenant"));
     deleted.with_context(|| format!("delete the tenant after {loads:?}"))?;
-    let wait = neighbour
+    let report = neighbour
         .stop()
         .with_context(|| format!("another tenant's publisher during {loads:?}"))?;
-    Ok((peak, wait))
+    Ok((peak, report))
 }
 
 /// Spends kinds of allowances one after the other, with restarts between them. Then deletes the tenant, whose
@@ -142,6 +144,7 @@ fn spend_in_order(limit: u64, loads: &[Load], seed: u64) -> Result<()> {
     }
     delete(&broker, "vhosts/tenant")?;
     delete(&broker, "users/tenant")?;
+    neighbour::purge(broker.address)?;
     let returned = wait_until(HANG, || Ok(broker.anonymous_bytes()? <= allowed));
     let after = broker.anonymous_bytes()?;
     returned.with_context(|| {
@@ -200,6 +203,13 @@ fn broker_survives_combinations_of_load() -> Result<()> {
         let summary = summary.with_context(|| format!("repeat it with WARREN_SEED={seed}"))?;
         println!("{summary}");
     }
+    Ok(())
+}
+
+/// Below the supported minimum, a broker makes no promises under overload, but it must still be useful.
+#[test]
+fn tiny_broker_serves_a_light_load() -> Result<()> {
+    println!("{}", run(128 * MIB, &[], 1)?);
     Ok(())
 }
 
