@@ -9,6 +9,7 @@ mod old_volumes;
 mod ordering;
 mod readiness;
 mod recovery;
+mod selected_messages;
 mod stalls;
 
 use std::ffi::OsStr;

@@ -21,6 +21,19 @@ pub struct MessageHistory {
     pub messages_unacknowledged: Vec<u64>,
 }
 
+/// A queue's rates and totals over the last hour.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct QueueHistory {
+    /// The queue's rates and depth.
+    #[serde(flatten)]
+    pub messages: MessageHistory,
+    /// Pods of the queue's autoscaled consumers, or null where the count is unknown. Absent unless the queue is autoscaled.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub pods: Vec<Option<u32>>,
+}
+
 /// The node's rates and totals over the last hour.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

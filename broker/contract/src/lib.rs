@@ -11,7 +11,7 @@
 //!
 //! | modules | contain |
 //! | --- | --- |
-//! | `backup`, `drains`, `history`, `members`, `memory`, `migration`, `queue_restore`, `queues`, `scaling`, `session`, `statistics`, `topology` | the requests and responses of `/api/warren` |
+//! | `backup`, `drains`, `history`, `members`, `memory`, `messages`, `migration`, `queue_restore`, `queues`, `scaling`, `session`, `statistics`, `topology` | the requests and responses of `/api/warren` |
 //! | `declared`, `problems` | API types that other responses embed |
 //! | `local_access`, `survey`, `names`, `node` | the token for commands on a node's host; the state of a cluster without a leader; names of objects; the node's name |
 
@@ -22,6 +22,7 @@ pub mod history;
 pub mod local_access;
 pub mod members;
 pub mod memory;
+pub mod messages;
 pub mod migration;
 pub mod names;
 pub mod node;

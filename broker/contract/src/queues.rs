@@ -161,78 +161,12 @@ impl Verdict {
     }
 }
 
-/// A ready message, read without consuming it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct PeekedMessage {
-    /// The position among the ready messages, from 0.
-    pub place: u64,
-    /// Unique within the queue until a restart or leader change.
-    pub id: String,
-    /// The exchange it was published to.
-    pub exchange: String,
-    /// The routing key it was published with.
-    pub routing_key: String,
-    /// Whether it may have been delivered before.
-    pub redelivered: bool,
-    /// The count that delivery limits apply to.
-    pub delivery_count: u64,
-    /// The offset, if the queue is a stream.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub offset: Option<u64>,
-    /// The AMQP properties, as in RabbitMQ's `POST /api/queues/{vhost}/{queue}/get`.
-    pub properties: Value,
-    /// On request: each header's name, type and exact text.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub typed_headers: Option<Vec<Value>>,
-    /// The body, cut to `truncate` bytes.
-    pub payload: String,
-    /// The size of the whole body.
-    pub payload_bytes: u64,
-    /// `string` or `base64`.
-    pub payload_encoding: String,
-}
-
-/// Moves messages from the head of a queue to the end of another.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct MoveRequest {
-    /// The maximum number of messages, from 1 to 1,000.
-    pub count: i64,
-    /// A queue in the same virtual host.
-    pub destination: String,
-}
-
 /// Why a queue could drop a message right after confirming it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DropRules {
     /// One clause for each such setting, such as "it uses deduplication". Empty if the queue keeps what it confirms.
     pub reasons: Vec<String>,
-}
-
-/// The result of a move.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct Moved {
-    /// The number of messages moved.
-    pub moved: u64,
-}
-
-/// Moves dead letters back to the queues that they came from.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct ReplayRequest {
-    /// The maximum number of messages, from 1 to 1,000.
-    pub count: i64,
-}
-
-/// The result of a replay.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct Replayed {
-    /// The number of messages moved.
-    pub replayed: u64,
 }
 
 /// Declares a queue with other arguments in place of an existing one.

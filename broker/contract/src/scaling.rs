@@ -149,28 +149,28 @@ impl Reason {
     pub fn explanation(self) -> Option<&'static str> {
         Some(match self {
             Self::Idle => "the queue is empty",
-            Self::Paused => "the consumer or its queue is paused, so messages start no pods",
+            Self::Paused => "the consumer or its queue is paused, so no pods are started",
             Self::CoolingDown => "the queue is empty, and the cooldown has not passed yet",
-            Self::Depth => "the number follows from the length of the queue and depthPerReplica",
+            Self::Depth => "the pod count is the queue depth divided by depthPerReplica",
             Self::Backlog => {
-                "this many pods complete the backlog within drainWithin, or make up for pods that do not consume"
+                "the pods are needed to clear the backlog within drainWithin, or to make up for pods that aren't consuming"
             }
-            Self::Load => "this many pods complete the messages that arrive",
-            Self::Unacked => "this many pods hold unacknowledged messages",
-            Self::Measuring => "the operator does not know yet how many messages a pod completes",
-            Self::MinReplicas => "minReplicas requests this number",
-            Self::MaxReplicas => "the queue needs more pods, but maxReplicas does not permit them",
+            Self::Load => "the pods are needed to keep up with incoming messages",
+            Self::Unacked => "the pods are needed for jobs in progress",
+            Self::Measuring => "the operator is still measuring the throughput of a pod",
+            Self::MinReplicas => "the pod count is held at minReplicas",
+            Self::MaxReplicas => "the queue needs more pods, but is capped by maxReplicas",
             Self::DownstreamSaturated => {
-                "more pods did not complete more messages, so another system is the limit"
+                "adding pods did not raise the throughput, so the bottleneck is downstream"
             }
             Self::SingleActiveConsumer => "the queue serves one consumer at a time",
             Self::OrderingKeys => "more pods would wait for messages with the same ordering key",
-            Self::Gathering => "a burst is arriving, whose size is not known yet",
+            Self::Gathering => "the operator is waiting to see the size of a burst",
             Self::Stabilizing => {
-                "the load or the number of pods has just changed, so the next step waits"
+                "the operator is waiting for a recent change in load or pods to settle"
             }
-            Self::Draining => "fewer pods are sufficient, but the others still work on messages",
-            Self::RollingOut => "the target replaces its pods; the number changes afterwards",
+            Self::Draining => "surplus pods are finishing their messages before they are removed",
+            Self::RollingOut => "scale-in is waiting for a rollout to finish",
             Self::StatisticsMissing
             | Self::QueueMissing
             | Self::TooManyQueues

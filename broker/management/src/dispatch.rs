@@ -54,6 +54,7 @@ pub(crate) struct Dispatcher {
 struct ResponsePermits {
     lists: KeyedPermits<Arc<str>>,
     objects: KeyedPermits<Arc<str>>,
+    tails: KeyedPermits<Arc<str>>,
 }
 
 impl ResponsePermits {
@@ -61,6 +62,7 @@ impl ResponsePermits {
         Self {
             lists: KeyedPermits::new(ANSWERS_AT_ONCE, ANSWERS_AT_ONCE / 2),
             objects: KeyedPermits::new(OBJECTS_AT_ONCE, OBJECTS_AT_ONCE / 2),
+            tails: KeyedPermits::new(OBJECTS_AT_ONCE, OBJECTS_AT_ONCE / 2),
         }
     }
 
@@ -68,6 +70,7 @@ impl ResponsePermits {
         match size {
             ResponseSize::Fixed => None,
             ResponseSize::Object => Some(&self.objects),
+            ResponseSize::Tail => Some(&self.tails),
             _ => Some(&self.lists),
         }
     }
@@ -246,7 +249,10 @@ impl Dispatcher {
         let topology = self.handles.topology.load().memory_bytes();
         // An object's JSON is larger than the object itself.
         let bytes = match size {
-            ResponseSize::Fixed | ResponseSize::Object | ResponseSize::List => return Ok(()),
+            ResponseSize::Fixed
+            | ResponseSize::Object
+            | ResponseSize::List
+            | ResponseSize::Tail => return Ok(()),
             ResponseSize::Queues => topology,
             ResponseSize::Topology => 2 * topology,
             ResponseSize::Clients => 4 * self.handles.connections.object_bytes(),

@@ -12,6 +12,7 @@ use warren_contract::queue_restore::Report;
 use warren_definitions::Importer;
 use warren_engine::connections::Connections;
 use warren_engine::mailbox::metadata::MetadataHandle;
+use warren_engine::mailbox::queue_messages::QueueMessages;
 use warren_engine::mailbox::stopping::Stopping;
 use warren_engine::overload::vhost_quotas::VhostQuotas;
 use warren_engine::shard::drains::Drains;
@@ -44,6 +45,7 @@ pub(crate) struct ApiHandles {
     pub(crate) metrics: Metrics,
     pub(crate) vhost_metrics: VhostMetrics,
     pub(crate) statistics: Arc<Statistics>,
+    pub(crate) messages: QueueMessages,
     pub(crate) clock: Clock,
     pub(crate) listening: Vec<ListeningPort>,
     pub(crate) cluster: ClusterHandle,
@@ -62,6 +64,8 @@ pub(crate) struct ApiHandles {
     pub(crate) sessions: Sessions,
     /// One permit per destination queue, held while a move checks capacity for a batch and publishes it.
     pub(crate) move_destinations: KeyedPermits<QueueId>,
+    /// One permit per source queue, held while selected messages are copied and removed.
+    pub(crate) move_sources: KeyedPermits<QueueId>,
     /// Makes the check-then-create of a `no-replace` parameter atomic.
     pub(crate) parameter_creation: tokio::sync::Mutex<()>,
 }

@@ -59,7 +59,8 @@ pub(crate) const SMALL_BODY_BYTES: u64 = 16 << 10;
 /// Maximum definitions documents over [`BODY_BYTES`] in memory. Importing one takes several times its size.
 pub(crate) const DEFINITIONS_AT_ONCE: usize = 1;
 
-/// Maximum single-object responses in progress. These can still be large: a queue includes all its consumers.
+/// Maximum single-object responses in progress, and separately tails. An object can still be large: a queue includes
+/// all its consumers.
 pub(crate) const OBJECTS_AT_ONCE: usize = 16;
 
 /// How long a request waits for a permit or for memory before it gets status 503.
@@ -96,14 +97,24 @@ pub(crate) const PATTERN_QUEUES: usize = 256;
 /// Maximum length of a drain's queue name or pattern (status 400). Enough for any 255 UTF-8 characters.
 pub(crate) const SELECTOR_BYTES: usize = 1_024;
 
-/// How long a `/api/warren/statistics` stream lasts. The reader must then reconnect and authenticate again.
-pub(crate) const STATISTICS_LIFETIME: Duration = Duration::from_secs(600);
+/// How long a stream of statistics or a tail lasts. The reader must then reconnect and authenticate again.
+pub(crate) const STREAM_LIFETIME: Duration = Duration::from_secs(600);
+
+/// Maximum bytes of each payload in a tail. Longer ones are truncated.
+pub(crate) const TAIL_PAYLOAD_BYTES: usize = 64 << 10;
+
+/// Maximum length of the text to search messages for (status 400).
+pub(crate) const SEARCH_TEXT_BYTES: usize = 1_024;
 
 /// Allowed drain durations in seconds (status 400). An hour comfortably covers a typical pod shutdown.
 pub(crate) const DRAIN_SECONDS: RangeInclusive<u64> = 1..=3_600;
 
 /// Maximum consumers in the operator's scaling report (status 400).
 pub(crate) const SCALED_CONSUMERS: usize = 1_000;
+
+/// Changes in the pod count that are kept for each autoscaled queue's chart, at 16 bytes each. The oldest are dropped
+/// first.
+pub(crate) const POD_COUNT_CHANGES: usize = 256;
 
 /// How long a scaling report stays visible. The operator resends it every minute.
 pub(crate) const SCALING_REPORT_TIME: Duration = Duration::from_secs(180);

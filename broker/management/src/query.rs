@@ -1,6 +1,10 @@
 //! Query string parameters.
 
+use std::str::FromStr;
+
 use warren_net::http::query_pairs;
+
+use crate::response::ApiError;
 
 /// The decoded query parameters of a request.
 #[derive(Debug, Default)]
@@ -26,6 +30,24 @@ impl Query {
             .iter()
             .filter(move |(known, _)| known == name)
             .map(|(_, value)| value.as_str())
+    }
+
+    /// Returns the names of all parameters.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|(name, _)| name.as_str())
+    }
+
+    /// Returns the first value with this name as a whole number.
+    ///
+    /// # Errors
+    /// 400 if it is something else.
+    pub(crate) fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>, ApiError> {
+        let Some(text) = self.get(name) else {
+            return Ok(None);
+        };
+        text.parse()
+            .map(Some)
+            .map_err(|_| ApiError::bad_request(format!("{name}={text} must be a whole number")))
     }
 
     /// Returns whether the value with this name is `true`.

@@ -15,6 +15,7 @@ use serde_json::{Value as Json, json};
 use tokio::time::timeout;
 use warren_amqp::ReplyCode;
 use warren_definitions::DefinitionsError;
+use warren_engine::mailbox::inbox::ShardStopped;
 use warren_model::Exception;
 use warren_net::http::server::EndlessResponse;
 use warren_resources::throttling::permits::{KeyedPermit, KeyedPermits};
@@ -158,6 +159,12 @@ impl From<ClientError> for ApiError {
                 "the broker returned an invalid AMQP response",
             ),
         }
+    }
+}
+
+impl From<ShardStopped> for ApiError {
+    fn from(_: ShardStopped) -> Self {
+        Self::stopping()
     }
 }
 

@@ -57,6 +57,8 @@ pub(crate) enum ResponseSize {
     Topology,
     /// A list of connections, channels or consumers.
     Clients,
+    /// An endless stream of messages.
+    Tail,
 }
 
 /// An HTTP method. `HEAD` is served as `GET` without the body.

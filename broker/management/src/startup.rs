@@ -65,6 +65,7 @@ impl Admin {
             metrics: node.metrics.clone(),
             vhost_metrics: node.vhost_metrics(),
             statistics: Arc::clone(&node.statistics),
+            messages: node.messages.clone(),
             clock: node.clock.clone(),
             listening: node.listening.clone(),
             cluster: node.cluster.clone(),
@@ -78,6 +79,7 @@ impl Admin {
             scaling: ScalingReport::default(),
             sessions: Sessions::default(),
             move_destinations: KeyedPermits::new(INTERNAL_CLIENTS, 1),
+            move_sources: KeyedPermits::new(INTERNAL_CLIENTS, 1),
             parameter_creation: tokio::sync::Mutex::default(),
         });
         Self { api }

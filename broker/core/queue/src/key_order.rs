@@ -159,6 +159,20 @@ impl KeyOrder {
         Some(front)
     }
 
+    /// Forgets the parked messages among `positions`, which the caller is about to remove. Scans all parked messages.
+    pub(super) fn unpark(&mut self, positions: &BTreeSet<u64>) {
+        for (_, hash) in core::mem::take(&mut self.fronts) {
+            let Some(BusyKey { behind, .. }) = self.busy.get_mut(&hash) else {
+                continue;
+            };
+            let before = behind.len();
+            behind.retain(|position| !positions.contains(position));
+            behind.release_spare();
+            self.behind -= (before - behind.len()) as u64;
+            self.fronts.extend(behind.front().map(|next| (*next, hash)));
+        }
+    }
+
     /// Forgets a due message that left the queue without being delivered.
     pub(super) fn forget_due(&mut self, position: u64) {
         if self.due.contains(&position) {

@@ -43,6 +43,7 @@ mod publish_once;
 // Stored messages.
 mod contents;
 mod message_cache;
+mod message_id;
 mod paging;
 mod peek;
 mod priority_store;
@@ -122,8 +123,9 @@ pub use input::{
     Claim, ClaimantAction, ClaimantRequest, DeleteConditions, PublishBatch, Receipt, ShardInput,
 };
 pub use key_order::KeyStatistics;
+pub use message_id::{Cursor, MalformedId, MessageId};
 pub use paging::{Page, PagedMessage, Pager};
-pub use peek::PeekRange;
+pub use peek::{PeekError, PeekRange, Peeked, Selection};
 pub use shard::{DrainScope, Shard, StoredMessage};
 pub use snapshot::{LiveRecord, Snapshot, SnapshotError};
 pub use statistics::{

@@ -261,6 +261,27 @@ impl PriorityStore {
         })
     }
 
+    /// Ready messages in the order of delivery, starting after `position`.
+    pub(super) fn peek_after(&self, position: u64) -> impl Iterator<Item = FoundMessage> {
+        let priority = Store::priority_of(position);
+        self.stores()
+            .skip_while(move |store| store.priority() > priority)
+            .flat_map(move |store| {
+                let first = if store.priority() == priority {
+                    position.saturating_add(1)
+                } else {
+                    store.range().first
+                };
+                store.peek_from(first, self.redelivered_below)
+            })
+    }
+
+    /// See [`Store::peek_ready`].
+    pub(super) fn peek_ready(&self, position: u64) -> Option<FoundMessage> {
+        self.store(position)?
+            .peek_ready(position, self.redelivered_below)
+    }
+
     /// See [`Store::contains`].
     pub(super) fn contains(&self, position: u64) -> bool {
         self.store(position)

@@ -97,7 +97,10 @@ impl Topology {
 
     /// Refuses connections to a virtual host that is closed for migration. Uses the same reply code
     /// as a restarting broker, so that clients retry.
-    pub(super) fn check_not_closed(&self, vhost: &str) -> Result<(), Exception> {
+    ///
+    /// # Errors
+    /// 320 if the virtual host is closed.
+    pub fn check_not_closed(&self, vhost: &str) -> Result<(), Exception> {
         if self.migration_stage(vhost) != Some(MigrationStage::Closed) {
             return Ok(());
         }

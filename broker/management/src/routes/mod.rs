@@ -43,6 +43,8 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Route> {
         warren::binding_pages::ROUTES,
         messages::ROUTES,
         warren::peek::ROUTES,
+        warren::search::ROUTES,
+        warren::tail::ROUTES,
         warren::dead_letters::ROUTES,
         warren::moves::ROUTES,
         policies::ROUTES,

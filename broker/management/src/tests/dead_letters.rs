@@ -3,7 +3,7 @@
 use super::*;
 
 /// Publishes messages to `jobs` and rejects them, so that they wait in `dead`.
-async fn reject(world: &World, payloads: &[&str]) {
+pub(super) async fn reject(world: &World, payloads: &[&str]) {
     world
         .put("/queues/%2F/dead", json!({"durable": true}))
         .await;
@@ -17,7 +17,7 @@ async fn reject(world: &World, payloads: &[&str]) {
 }
 
 /// Rejects the `count` messages of `jobs`.
-async fn reject_jobs(world: &World, count: usize) {
+pub(super) async fn reject_jobs(world: &World, count: usize) {
     let body = json!({"count": 100, "ackmode": "reject_requeue_false", "encoding": "auto"});
     world.post("/queues/%2F/jobs/get", body).await;
     while world.get("/queues/%2F/dead?columns=messages_ready").await["messages_ready"] != count {

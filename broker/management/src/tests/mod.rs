@@ -39,6 +39,7 @@ mod pause;
 mod peek;
 mod rights;
 mod scaling;
+mod selected_messages;
 mod sessions;
 mod shapes;
 mod shovels;

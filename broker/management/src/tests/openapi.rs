@@ -10,8 +10,8 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use warren_contract::declared::DeclaredObject;
 use warren_contract::queues::{self, Page};
 use warren_contract::{
-    backup, drains, history, members, migration, node, problems, queue_restore, scaling, session,
-    statistics, topology,
+    backup, drains, history, members, messages, migration, node, problems, queue_restore, scaling,
+    session, statistics, topology,
 };
 
 use super::*;
@@ -85,24 +85,40 @@ fn operation(route: &Route) -> Operation {
                 ("type", "string"),
                 ("dead_letters", "boolean"),
             ]),
-        (Get, "queues/{vhost}/{queue}/history") => returns::<history::MessageHistory>(),
-        (Get, "queues/{vhost}/{queue}/messages") => {
-            returns::<Vec<queues::PeekedMessage>>().query(&[
+        (Get, "queues/{vhost}/{queue}/history") => returns::<history::QueueHistory>(),
+        (Get, "queues/{vhost}/{queue}/messages") => returns::<Vec<messages::PeekedMessage>>()
+            .query(&[
                 ("count", "integer"),
                 ("skip", "integer"),
+                ("ids", "string"),
                 ("truncate", "integer"),
                 ("typed_headers", "boolean"),
-            ])
+            ]),
+        (Get, "queues/{vhost}/{queue}/search") => returns::<messages::SearchStep>().query(&[
+            ("text", "string"),
+            ("header", "array"),
+            ("reason", "string"),
+            ("source", "string"),
+            ("since", "integer"),
+            ("until", "integer"),
+            ("cursor", "string"),
+        ]),
+        (Get, "queues/{vhost}/{queue}/tail") => {
+            returns_as::<messages::TailLine>("application/x-ndjson")
+                .query(&[("truncate", "integer")])
+        }
+        (Post, "queues/{vhost}/{queue}/discard") => {
+            returns::<messages::Discarded>().takes::<messages::DiscardRequest>()
         }
         (Get, "queues/{vhost}/{queue}/drop-rules") => returns::<queues::DropRules>(),
         (Post, "queues/{vhost}/{queue}/move") => {
-            returns::<queues::Moved>().takes::<queues::MoveRequest>()
+            returns::<messages::Moved>().takes::<messages::MoveRequest>()
         }
         (Post, "queues/{vhost}/{queue}/replace") => {
             returns::<queues::Replaced>().takes::<queues::ReplaceRequest>()
         }
         (Post, "queues/{vhost}/{queue}/replay") => {
-            returns::<queues::Replayed>().takes::<queues::ReplayRequest>()
+            returns::<messages::Replayed>().takes::<messages::ReplayRequest>()
         }
         (Get, "scaling") => returns::<Vec<scaling::ExplainedConsumer>>().query(SORTING),
         (Put, "scaling") => no_content().takes::<scaling::Report>(),

@@ -26,7 +26,7 @@ async fn report_is_listed_with_an_explanation() {
     assert_eq!(listed[0]["wanted_replicas"], 5);
     assert_eq!(
         listed[0]["explanation"],
-        "this many pods complete the backlog within drainWithin, or make up for pods that do not consume"
+        "the pods are needed to clear the backlog within drainWithin, or to make up for pods that aren't consuming"
     );
     assert_eq!(listed[1], Json::Null, "the virtual host does not exist");
     let none = json!({"consumers": []});

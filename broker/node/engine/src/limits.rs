@@ -192,3 +192,6 @@ pub(crate) const QUOTA_PAUSE: Duration = Duration::from_millis(10);
 
 /// Maximum number of active drains, each for one pod or address. Further requests get status 503.
 pub const DRAINS: usize = 1_024;
+
+/// Bytes of copied messages that may wait for the reader of a tail. Further messages are only counted.
+pub(crate) const TAIL_BYTES: usize = 1 << 20;

@@ -9,6 +9,7 @@ use warren_cluster::ClusterHandle;
 use warren_config::MetricsConfig;
 use warren_engine::connections::Connections;
 use warren_engine::mailbox::metadata::MetadataHandle;
+use warren_engine::mailbox::queue_messages::QueueMessages;
 use warren_engine::mailbox::stopping::Stopping;
 use warren_engine::node_log::backup_needs::BackupNeeds;
 use warren_engine::overload::vhost_quotas::VhostQuotas;
@@ -52,6 +53,8 @@ pub struct Handles {
     pub metrics: Metrics,
     /// Collects the statistics of queues and connections.
     pub statistics: Arc<Statistics>,
+    /// Reads and deletes queued messages for administrators.
+    pub messages: QueueMessages,
     /// The time of day that shards use.
     pub clock: Clock,
     /// How long clients have been unable to reach this node.

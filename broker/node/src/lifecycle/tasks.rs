@@ -19,6 +19,7 @@ use warren_engine::connections::Connections;
 use warren_engine::limits::SHARDS;
 use warren_engine::mailbox::inbox::{InboxSender, inbox};
 use warren_engine::mailbox::metadata::{MetadataHandle, MetadataInbox, mailbox};
+use warren_engine::mailbox::queue_messages::QueueMessages;
 use warren_engine::mailbox::signal::ShardSignal;
 use warren_engine::mailbox::stopping::Stopping;
 use warren_engine::metadata::{DeferredRequests, MetadataTask, PendingDeletions};
@@ -287,6 +288,7 @@ fn create_handles(
         quotas,
         metrics,
         statistics,
+        messages: QueueMessages::new(log.signals.clone()),
         clock,
         downtime: Downtime::start(),
         listening,

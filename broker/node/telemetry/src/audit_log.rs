@@ -86,6 +86,12 @@ pub fn purged(user: &str, vhost: &str, queue: &str) {
     info!(target: "audit", user, action, vhost, object = queue, outcome = "ok", "purge");
 }
 
+/// Logs that a user has deleted `count` selected messages from a queue.
+pub fn discarded(user: &str, vhost: &str, queue: &str, count: u64) {
+    let action = "queue.discard";
+    info!(target: "audit", user, action, vhost, object = queue, count, outcome = "ok", "discard");
+}
+
 /// Logs that a user has begun to restore a queue, or all queues of a virtual host.
 pub fn restored(user: &str, vhost: &str, queue: Option<&str>, time: &str) {
     let action = "queue.restore";

@@ -26,6 +26,8 @@ impl Extension<'_> {
     /// Tag marking a message that may already have been delivered before it was moved, restored or
     /// dead-lettered to this queue. Its value is empty.
     pub const REDELIVERED: u64 = 4;
+    /// Tag for the number of failed deliveries that a dead letter had in its source queue, as a varint.
+    pub const FAILED_DELIVERIES: u64 = 5;
 
     /// Appends the extension to a list for [`Extensions::new`].
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -76,6 +78,31 @@ impl<'a> Extensions<'a> {
         } else {
             [Self::REDELIVERED.0, self.0].concat()
         }
+    }
+
+    /// Returns the value of [`Extension::FAILED_DELIVERIES`], or 0.
+    pub fn failed_deliveries(&self) -> u64 {
+        let found = self
+            .list()
+            .find(|it| it.tag == Extension::FAILED_DELIVERIES);
+        found
+            .and_then(|mut it| take_varint(&mut it.value))
+            .unwrap_or(0)
+    }
+
+    /// Returns the encoded list with a new value for [`Extension::FAILED_DELIVERIES`]. A `count` of 0 removes it.
+    pub fn with_failed_deliveries(&self, count: u64) -> Vec<u8> {
+        let tag = Extension::FAILED_DELIVERIES;
+        let mut encoded = Vec::new();
+        for other in self.list().filter(|it| it.tag != tag) {
+            other.encode(&mut encoded);
+        }
+        if count > 0 {
+            let mut value = Vec::new();
+            put_varint(count, &mut value);
+            Extension { tag, value: &value }.encode(&mut encoded);
+        }
+        encoded
     }
 
     /// Appends the list with a length prefix.

@@ -101,6 +101,15 @@ impl Message {
         }
     }
 
+    /// Returns a copy in a buffer of its own, with at most `body_bytes` of the body.
+    pub fn truncated_copy(&self, body_bytes: usize) -> Self {
+        let len = self.size() - self.body().len().saturating_sub(body_bytes);
+        Self {
+            bytes: Bytes::copy_from_slice(&self.bytes[..len]),
+            ..*self
+        }
+    }
+
     /// Returns whether anything else references this message's buffer.
     pub fn has_clones(&self) -> bool {
         !self.bytes.is_unique()

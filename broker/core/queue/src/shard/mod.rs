@@ -15,6 +15,7 @@
 mod claims;
 mod clients;
 mod deadlines;
+mod discard;
 mod entries;
 mod inputs;
 mod lifecycle;

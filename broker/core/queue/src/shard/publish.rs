@@ -4,8 +4,8 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use bytes::Bytes;
-use warren_model::Location;
 use warren_model::command::{Message, Publish, PublishNumber, SharedMessage};
+use warren_model::{Location, QueueId};
 
 use super::{Shard, ShardContext};
 use crate::admission::Arrival;
@@ -258,6 +258,21 @@ impl Receipt {
     /// Returns the publish sequence number of the channel for an index of the batch.
     fn number_of(&self, index: u64) -> u64 {
         self.first + (index - u64::from(self.index))
+    }
+}
+
+impl PublishBatch {
+    /// Calls `visit` with each message and each of its target queues, in order.
+    pub fn for_each_message(&self, mut visit: impl FnMut(QueueId, &Message)) {
+        for batched in Publishes::of(self) {
+            let message = match batched.shared {
+                Some(shared) => shared.message().clone(),
+                None => Message::within(&self.commands, batched.from, &batched.publish),
+            };
+            for queue in batched.publish.queues() {
+                visit(queue, &message);
+            }
+        }
     }
 }
 

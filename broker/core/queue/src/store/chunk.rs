@@ -42,7 +42,7 @@ pub(crate) enum State {
 
 impl State {
     /// Returns true if no client holds the message and nothing delays it.
-    fn is_ready(self) -> bool {
+    pub(super) fn is_ready(self) -> bool {
         matches!(self, Self::Ready | Self::BehindKey)
     }
 }
@@ -421,10 +421,10 @@ impl Chunk {
         Some(self.position + index as u64)
     }
 
-    /// Indices of ready messages.
-    pub(super) fn ready_indices(&self) -> impl Iterator<Item = usize> {
-        let end = if self.ready == 0 { 0 } else { self.slots.len() };
-        (0..end).filter(|index| {
+    /// Indices of the ready messages from `position` on.
+    pub(super) fn ready_indices(&self, position: u64) -> impl Iterator<Item = usize> {
+        let end = if self.ready == 0 { 0 } else { u64::MAX };
+        self.indices(position, end).filter(|index| {
             self.slots
                 .get(*index)
                 .is_some_and(|slot| slot.state.is_ready())

@@ -590,9 +590,33 @@ impl Store {
     ) -> impl Iterator<Item = FoundMessage> {
         self.chunks
             .iter()
-            .flat_map(|chunk| chunk.ready_indices().map(move |index| (chunk, index)))
+            .flat_map(|chunk| chunk.ready_indices(0).map(move |index| (chunk, index)))
             .skip(skip)
             .filter_map(move |(chunk, index)| chunk.peek(index, redelivered_below))
+    }
+
+    /// Ready messages in order, from `position` on.
+    pub(super) fn peek_from(
+        &self,
+        position: u64,
+        redelivered_below: u64,
+    ) -> impl Iterator<Item = FoundMessage> {
+        self.chunks
+            .range(self.chunk_at(position)..)
+            .flat_map(move |chunk| {
+                let indices = chunk.ready_indices(position);
+                indices.filter_map(move |index| chunk.peek(index, redelivered_below))
+            })
+    }
+
+    /// Returns the message at `position` if it is ready, even if it is waiting for its ordering key.
+    pub(super) fn peek_ready(&self, position: u64, redelivered_below: u64) -> Option<FoundMessage> {
+        let chunk = self.chunks.get(self.chunk_at(position))?;
+        let index = position.checked_sub(chunk.position)? as usize;
+        if !chunk.slots.get(index)?.state.is_ready() {
+            return None;
+        }
+        chunk.peek(index, redelivered_below)
     }
 
     /// Returns the message at `position` without changing its state. The message must not have been removed.

@@ -398,3 +398,12 @@ fn queue_expiry_starts_after_the_wait_for_claims_and_pauses_in_a_stall() {
         assert_eq!(world.unused, [QUEUE]);
     }
 }
+
+#[test]
+fn running_job_cannot_be_discarded_before_its_claimant_resumes() {
+    for mut world in next_leaders(&with_job(logged(), &["a"])) {
+        let ids = world.ids_of(&["a"]);
+        assert_eq!(world.discard(&ids), ids);
+        assert_eq!(world.claim(2, 1, &[0]), [true]);
+    }
+}

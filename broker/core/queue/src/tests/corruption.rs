@@ -183,12 +183,12 @@ fn corrupt_messages_are_removed_before_their_delivery() {
 fn peek_skips_a_corrupt_message() {
     let mut world = corrupt_queue(logged());
     let range = PeekRange {
-        skip: 0,
+        selection: Selection::Skip(0),
         count: 10,
         bytes: usize::MAX,
     };
-    let peeked = world.shard.peek(QUEUE, range, &mut world.log);
-    assert_eq!(peeked.len(), 2);
+    let peeked = world.shard.peek(QUEUE, &range, &mut world.log);
+    assert_eq!(peeked.map(|peeked| peeked.messages.len()), Ok(2));
 }
 
 /// Replays the log of `world`. `change` gets each entry with its number, and returns whether to replay it

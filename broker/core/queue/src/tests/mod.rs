@@ -13,6 +13,7 @@ mod deduplication;
 mod delayed;
 mod delivery;
 mod delivery_limit;
+mod discard;
 mod drain;
 mod duplicate_dead_letters;
 mod flow_control;

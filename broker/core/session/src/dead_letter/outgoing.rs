@@ -23,8 +23,8 @@ pub(super) struct OutgoingMessage<'a> {
     message: &'a Message,
     /// Payload of the content header.
     header: Vec<u8>,
-    /// Replaces the extensions of a message that may be a duplicate.
-    flagged_extensions: Option<Vec<u8>>,
+    /// The encoded extensions.
+    extensions: Vec<u8>,
     /// Routing keys. Consumers see the first one.
     routing_keys: Vec<&'a [u8]>,
     /// `None` for delayed messages, which are not dead letters.
@@ -47,16 +47,19 @@ impl<'a> OutgoingMessage<'a> {
         } else {
             XDeath::default()
         };
-        let flagged_extensions = dead_letter
-            .may_be_duplicate
-            .then(|| message.extensions().with_redelivered());
+        let mut extensions = message
+            .extensions()
+            .with_failed_deliveries(dead_letter.delivery_count.into());
+        if dead_letter.may_be_duplicate {
+            extensions = Extensions::new(&extensions).with_redelivered();
+        }
         if dead_letter.reason == DeadLetterReason::DelayElapsed {
             let routing_keys = routing_keys(message, headers, &before, &["CC", "BCC"]);
             return Self {
                 dead_letter_target,
                 message,
                 header: without_delay(message, headers),
-                flagged_extensions,
+                extensions,
                 routing_keys,
                 x_death: None,
                 doublings: message.doublings(),
@@ -84,7 +87,7 @@ impl<'a> OutgoingMessage<'a> {
             dead_letter_target,
             message,
             header,
-            flagged_extensions,
+            extensions,
             routing_keys,
             x_death: Some(x_death),
             is_repeated: message.is_dead_letter() && !is_caused_by_client(dead_letter.reason),
@@ -180,10 +183,7 @@ impl<'a> OutgoingMessage<'a> {
             priority: properties.priority().ok().flatten(),
             dead_letter: self.x_death.is_some() || self.message.is_dead_letter(),
             doublings: self.doublings,
-            extensions: match &self.flagged_extensions {
-                Some(encoded) => Extensions::new(encoded),
-                None => self.message.extensions(),
-            },
+            extensions: Extensions::new(&self.extensions),
             ..Attributes::default()
         };
         attributes_for(

@@ -139,12 +139,15 @@ impl Order {
             "consumers" => Self::Statistics(|queue| queue.consumer_count),
             "message_bytes" => Self::Statistics(|queue| queue.bytes.total()),
             "memory" => Self::Statistics(|queue| queue.memory),
+            "oldest_message_age_seconds" => {
+                Self::Statistics(|queue| queue.oldest.map_or(0, |oldest| oldest.age_ms))
+            }
             "publish" => Self::Rate(|counters| counters.published),
             "ack" => Self::Rate(|counters| counters.acknowledged),
             other => {
                 return Err(ApiError::bad_request(format!(
                     "cannot sort by {other}; use attention, name, messages_ready, messages_unacknowledged, \
-                     consumers, message_bytes, memory, publish or ack"
+                     consumers, message_bytes, memory, oldest_message_age_seconds, publish or ack"
                 )));
             }
         })

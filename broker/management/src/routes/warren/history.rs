@@ -1,9 +1,10 @@
 //! Recent samples of the node and of its queues, for charts.
 
 use serde_json::json;
-use warren_contract::history::{MessageHistory, NodeHistory};
+use warren_contract::history::{MessageHistory, NodeHistory, QueueHistory};
 use warren_engine::limits::SAMPLE_INTERVAL;
 
+use crate::limits::SCALING_REPORT_TIME;
 use crate::request::ApiRequest;
 use crate::response::{ApiError, ApiResponse, ApiResult};
 use crate::route_types::Handler::Sync;
@@ -65,7 +66,12 @@ fn queue_history(request: &ApiRequest) -> ApiResult {
         history.messages_ready.push(point.ready);
         history.messages_unacknowledged.push(point.unacked);
     }
-    Ok(ApiResponse::Json(json!(history)))
+    let scaling = &request.handles.scaling;
+    let pods = scaling.pods_at(&queue.vhost, &queue.name, &history.at, SCALING_REPORT_TIME);
+    Ok(ApiResponse::Json(json!(QueueHistory {
+        messages: history,
+        pods
+    })))
 }
 
 /// Rounds to one decimal, which keeps the response short.

@@ -1,8 +1,8 @@
 //! Moves messages between the queues of a virtual host, for a move, a replay or a change of queue type.
 //!
-//! Each batch is fetched, published, and acknowledged as far as it was confirmed. The rest is requeued when the client
-//! closes. An interruption between a publish and its ack leaves a message in both queues, so everything that can fail or
-//! wait happens before a batch's first publish.
+//! A [`Mover`] publishes batches of copies, and its caller removes the originals as far as they were confirmed. An
+//! interruption between the two steps leaves a message in both queues, so everything that can fail or wait happens
+//! before a batch's first publish.
 
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use tracing::Instrument;
 use warren_amqp::limits::FRAME_OVERHEAD;
 use warren_amqp::{Table, queue};
 use warren_queue::{QueueFilter, QueueKind, QueueStatistics};
+use warren_resources::throttling::permits::KeyedPermit;
 use warren_session::{REDELIVERED_HEADER, check_content_header};
 use warren_topology::{QueueRecord, Topology, Vhost};
 use warren_transfer::amqp_client::{AmqpClient, ClientError, FRAME_MAX, durable_queue};
@@ -28,7 +29,7 @@ use crate::routes::messages::{receive_body, refuse_move_during_alarm, with_mover
 use crate::routes::queues;
 
 /// How long a request keeps fetching. The rest of its time limit is for the last batch's confirms.
-const MOVE_TIME: Duration = Duration::from_secs(10);
+pub(super) const MOVE_TIME: Duration = Duration::from_secs(10);
 
 /// Checks the number of messages in a request.
 pub(super) fn message_count(count: i64) -> Result<usize, ApiError> {
@@ -46,17 +47,16 @@ pub(super) async fn uninterrupted(
     task.await.map_err(|_| ApiError::defect())?
 }
 
-/// Moves messages from the head of the request's queue, in order, and returns how many moved.
-///
-/// `destinations` names the queue for each message. `prepare` receives each message with its zero-based position, and may
-/// change it or refuse it.
+/// Moves up to `count` messages from the head of the request's queue, in order, and returns how many moved. It fetches
+/// them like a consumer, so no other consumer gets the same ones.
 ///
 /// # Errors
 /// Fails if the first message can't be moved. A later failure just ends the move, and the next request reports it.
 pub(super) async fn move_first(
     request: &ApiRequest,
-    destinations: &[&str],
-    prepare: impl Fn(usize, &mut Message) -> Result<(), ApiError>,
+    count: usize,
+    destination: &str,
+    changes: &Changes<'_>,
 ) -> Result<usize, ApiError> {
     if request.topology.is_paused(queues::named(request)?.id) {
         return Err(ApiError::bad_request(format!(
@@ -66,51 +66,36 @@ pub(super) async fn move_first(
     }
     let deadline = Instant::now() + MOVE_TIME;
     with_mover(request, async |client| {
-        client.confirm_publishes().await?;
-        let mut mover = Mover {
-            request,
-            client,
-            prepare,
-            publisher: Publisher::default(),
+        let mut head = HeadMove {
+            mover: Mover::new(request, client).await?,
+            destination,
+            changes,
             deadline,
             moved: 0,
         };
-        match mover.run(destinations).await {
-            Err(error) if mover.moved == 0 => Err(error),
-            Ok(()) | Err(_) => Ok(mover.moved),
+        match head.run(count).await {
+            Err(error) if head.moved == 0 => Err(error),
+            Ok(()) | Err(_) => Ok(head.moved),
         }
     })
     .await
 }
 
-struct Mover<'a, A> {
-    request: &'a ApiRequest,
-    client: &'a mut AmqpClient,
-    prepare: A,
-    publisher: Publisher,
+struct HeadMove<'a> {
+    mover: Mover<'a>,
+    destination: &'a str,
+    changes: &'a Changes<'a>,
     deadline: Instant,
     /// Number of acknowledged messages.
     moved: usize,
 }
 
-/// Fetched messages for one queue.
-struct Batch<'a> {
-    destination: &'a str,
-    capacity: Capacity,
-    messages: Vec<Message>,
-    bytes: u64,
-}
-
-impl<A: Fn(usize, &mut Message) -> Result<(), ApiError>> Mover<'_, A> {
-    async fn run(&mut self, destinations: &[&str]) -> Result<(), ApiError> {
-        while let Some(next) = destinations.get(self.moved) {
-            let count = destinations[self.moved..]
-                .iter()
-                .take(MOVE_BATCH_MESSAGES)
-                .take_while(|destination| *destination == next)
-                .count();
+impl HeadMove<'_> {
+    async fn run(&mut self, count: usize) -> Result<(), ApiError> {
+        while self.moved < count {
             let before = self.moved;
-            self.move_batch(next, count).await?;
+            self.move_batch(MOVE_BATCH_MESSAGES.min(count - self.moved))
+                .await?;
             if self.moved == before || Instant::now() >= self.deadline {
                 break;
             }
@@ -119,7 +104,108 @@ impl<A: Fn(usize, &mut Message) -> Result<(), ApiError>> Mover<'_, A> {
     }
 
     /// Moves up to `count` messages. After an error, the caller must close the client to requeue the rest.
-    async fn move_batch(&mut self, destination: &str, count: usize) -> Result<(), ApiError> {
+    async fn move_batch(&mut self, count: usize) -> Result<(), ApiError> {
+        let request = self.mover.request;
+        let mut batch = self.mover.open_batch(self.destination).await?;
+        let charged = request.memory.charged();
+        let mut result = Ok(());
+        while let Some((message, _)) =
+            Message::get(self.mover.client, request.parameter("queue")).await?
+        {
+            result = self.add_to_batch(message, &mut batch).await;
+            let is_full = batch.messages.len() == count || batch.bytes >= batch.max_bytes;
+            if result.is_err() || is_full || Instant::now() >= self.deadline {
+                break;
+            }
+        }
+        // The last message may be large, so publish it separately rather than hold up the acks of the others.
+        let last = batch.messages.pop_if(|_| batch.bytes > batch.max_bytes);
+        self.publish(batch.take_all()).await?;
+        self.publish(last.into_iter().collect()).await?;
+        request.memory.refund_to(charged);
+        result
+    }
+
+    async fn add_to_batch(
+        &mut self,
+        mut message: Message,
+        batch: &mut Batch,
+    ) -> Result<(), ApiError> {
+        receive_body(self.mover.client, &mut message, &self.mover.request.memory).await?;
+        self.changes.apply(&mut message)?;
+        self.mover.prepare(&mut message, self.destination)?;
+        batch.add(message)
+    }
+
+    /// Publishes messages, and acknowledges the confirmed ones at the source.
+    async fn publish(&mut self, messages: Vec<Message>) -> Result<(), ApiError> {
+        let (confirmed, result) = self.mover.publish(messages).await;
+        if !confirmed.is_empty() {
+            self.mover.client.acknowledge(&confirmed).await;
+            self.moved += confirmed.len();
+        }
+        result
+    }
+}
+
+/// Publishes copies of messages to a queue, without letting that queue drop any.
+pub(super) struct Mover<'a> {
+    request: &'a ApiRequest,
+    client: &'a mut AmqpClient,
+    publisher: Publisher,
+}
+
+/// Messages that one queue has room for. Keep the batch until they are published.
+pub(super) struct Batch {
+    destination: String,
+    capacity: Capacity,
+    messages: Vec<Message>,
+    bytes: u64,
+    /// The size at which the batch is complete.
+    max_bytes: u64,
+    /// Serializes moves into one queue, or two could both claim its last free slot.
+    _turn: KeyedPermit,
+}
+
+impl Batch {
+    /// Returns whether the batch stays within its size. The first message always fits.
+    pub(super) fn has_room_for(&self, message: &Message) -> bool {
+        self.messages.is_empty() || self.bytes + message.memory_bytes() as u64 <= self.max_bytes
+    }
+
+    /// Adds a [prepared](Mover::prepare) message, unless the destination is full.
+    pub(super) fn add(&mut self, message: Message) -> Result<(), ApiError> {
+        if self.capacity.take(1, message.body.len() as u64).is_err() {
+            return Err(ApiError::bad_request(format!(
+                "queue '{}' is full; consume some messages or raise its length limit",
+                self.destination
+            )));
+        }
+        self.bytes += message.memory_bytes() as u64;
+        self.messages.push(message);
+        Ok(())
+    }
+
+    pub(super) fn take_all(&mut self) -> Vec<Message> {
+        std::mem::take(&mut self.messages)
+    }
+}
+
+impl<'a> Mover<'a> {
+    pub(super) async fn new(
+        request: &'a ApiRequest,
+        client: &'a mut AmqpClient,
+    ) -> Result<Self, ApiError> {
+        client.confirm_publishes().await?;
+        Ok(Self {
+            request,
+            client,
+            publisher: Publisher::default(),
+        })
+    }
+
+    /// Starts a batch, and makes `destination` the target of the following publishes.
+    pub(super) async fn open_batch(&mut self, destination: &str) -> Result<Batch, ApiError> {
         let request = self.request;
         // On this kind of channel, the last declared queue receives all publishes.
         let declare = queue::Declare {
@@ -133,73 +219,38 @@ impl<A: Fn(usize, &mut Message) -> Result<(), ApiError>> Mover<'_, A> {
             .vhost(request.parameter("vhost"))
             .ok_or_else(ApiError::not_found)?;
         let queue = vhost.queue(destination).ok_or_else(ApiError::not_found)?;
-        // Serialize moves into one queue, or two could both claim its last free slot.
-        let _turn = request.handles.move_destinations.acquire(queue.id).await;
-        let mut batch = Batch {
-            destination,
-            capacity: capacity_for_move(request, &topology, queue).await?,
+        let turn = request.handles.move_destinations.acquire(queue.id).await;
+        let capacity = capacity_for_move(request, &topology, queue).await?;
+        Ok(Batch {
+            destination: destination.to_owned(),
+            max_bytes: batch_bytes(request, vhost, &capacity),
+            capacity,
             messages: Vec::new(),
             bytes: 0,
-        };
-        let max_bytes = batch_bytes(request, vhost, &batch.capacity);
-        let charged = request.memory.charged();
-        let mut result = Ok(());
-        while let Some((message, _)) = Message::get(self.client, request.parameter("queue")).await?
-        {
-            result = self.add_to_batch(message, &mut batch).await;
-            let is_full = batch.messages.len() == count || batch.bytes >= max_bytes;
-            if result.is_err() || is_full || Instant::now() >= self.deadline {
-                break;
-            }
-        }
-        // The last message may be large, so publish it separately rather than hold up the acks of the others.
-        let together = if batch.bytes > max_bytes {
-            batch.messages.len() - 1
-        } else {
-            batch.messages.len()
-        };
-        let last = batch.messages.split_off(together);
-        self.publish(batch.messages).await?;
-        self.publish(last).await?;
-        request.memory.refund_to(charged);
-        result
+            _turn: turn,
+        })
     }
 
-    /// Receives the body of a message, and checks that the destination can accept it.
-    async fn add_to_batch(
-        &mut self,
-        mut message: Message,
-        batch: &mut Batch<'_>,
-    ) -> Result<(), ApiError> {
-        receive_body(self.client, &mut message, &self.request.memory).await?;
-        (self.prepare)(self.moved + batch.messages.len(), &mut message)?;
+    /// Addresses a message to `destination`, and checks that it can be published.
+    pub(super) fn prepare(&self, message: &mut Message, destination: &str) -> Result<(), ApiError> {
         // A key for the default exchange must name the new queue, because Celery and others publish retries with it.
         let longest_name = message.exchange.len().max(message.routing_key.len());
         let mut changes = if message.exchange.is_empty() || longest_name > usize::from(u8::MAX) {
-            Changes::to_queue(batch.destination)
+            Changes::to_queue(destination)
         } else {
             Changes::default()
         };
         // A leftover header from an earlier move would flag the message as redelivered.
         changes.removed_headers.push(REDELIVERED_HEADER);
-        changes.apply(&mut message)?;
-        self.check_header(&message.header)?;
-        if batch.capacity.take(1, message.body.len() as u64).is_err() {
-            return Err(ApiError::bad_request(format!(
-                "queue '{}' is full; consume some messages or raise its length limit",
-                batch.destination
-            )));
-        }
-        batch.bytes += message.memory_bytes() as u64;
-        batch.messages.push(message);
-        Ok(())
+        changes.apply(message)?;
+        self.check_header(&message.header)
     }
 
     /// Refuses a message that would close the channel, which would leave the rest of its batch in both queues.
     fn check_header(&self, header: &[u8]) -> Result<(), ApiError> {
         if header.len() + FRAME_OVERHEAD as usize > FRAME_MAX as usize {
             return Err(ApiError::bad_request(
-                "the properties of the next message do not fit into a frame; consume or discard it",
+                "the properties of the message do not fit into a frame; consume or discard it",
             ));
         }
         let limits = self.request.handles.amqp.message_limits;
@@ -210,17 +261,15 @@ impl<A: Fn(usize, &mut Message) -> Result<(), ApiError>> Mover<'_, A> {
         )?)
     }
 
-    /// Publishes messages, and acknowledges the confirmed ones at the source.
-    async fn publish(&mut self, messages: Vec<Message>) -> Result<(), ApiError> {
-        if messages.is_empty() {
-            return Ok(());
+    /// Publishes messages. Returns the tags of the confirmed ones, and an error unless that is all of them.
+    pub(super) async fn publish(
+        &mut self,
+        messages: Vec<Message>,
+    ) -> (Vec<u64>, Result<(), ApiError>) {
+        // If the destination is deleted, even its confirmed messages are gone, so an error confirms nothing.
+        if let Err(error) = self.send(messages).await {
+            return (Vec::new(), Err(error));
         }
-        refuse_move_during_alarm(self.request)?;
-        for message in messages {
-            self.publisher.push(message);
-        }
-        // If the destination is deleted, even its confirmed messages are gone, so an error acknowledges nothing.
-        self.publisher.flush(self.client, &Unchanged).await?;
         let mut result = Ok(());
         let mut confirmed = Vec::new();
         while let Some((message, answer)) = self.publisher.pop() {
@@ -229,9 +278,18 @@ impl<A: Fn(usize, &mut Message) -> Result<(), ApiError>> Mover<'_, A> {
                 Answer::Nacked => result = Err(ClientError::Nacked.into()),
             }
         }
-        self.client.acknowledge(&confirmed).await;
-        self.moved += confirmed.len();
-        result
+        (confirmed, result)
+    }
+
+    async fn send(&mut self, messages: Vec<Message>) -> Result<(), ApiError> {
+        if messages.is_empty() {
+            return Ok(());
+        }
+        refuse_move_during_alarm(self.request)?;
+        for message in messages {
+            self.publisher.push(message);
+        }
+        Ok(self.publisher.flush(self.client, &Unchanged).await?)
     }
 }
 

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use serde_json::json;
 use warren_amqp::Table;
-use warren_contract::queues::{DropRules, MoveRequest, Moved, ReplaceRequest, Replaced};
+use warren_contract::messages::{MoveRequest, Moved, Outcome};
+use warren_contract::queues::{DropRules, ReplaceRequest, Replaced};
 use warren_json::arguments;
 use warren_model::ConnectionId;
 use warren_queue::{DeadLettering, QueueKind, QueueSettings, QueueStatistics};
@@ -12,7 +13,8 @@ use warren_topology::{Action, QueueDeclaration, QueueRecord, Request, Topology};
 use warren_transfer::capacity::{Capacity, DropRule, Full};
 use warren_transfer::message::{Changes, Message};
 
-use super::mover::{message_count, move_first, statistics_of, uninterrupted};
+use super::mover::{move_first, statistics_of, uninterrupted};
+use super::selected_messages::{Wanted, move_selected};
 use crate::request::ApiRequest;
 use crate::response::{ApiError, ApiResponse, ApiResult};
 use crate::route_types::Handler::{Async, Sync};
@@ -31,7 +33,8 @@ pub(crate) const ROUTES: &[Route] = &[
     post(
         "/api/warren/queues/{vhost}/{queue}/move",
         Access::Management,
-        "Move the first `count` messages to the end of the queue `destination`. The response has the number of `moved` messages.",
+        "Move messages to the end of the queue `destination`: those with the given `ids`, or the first `count`. The response \
+         has the number of `moved` messages.",
         Async(|request| Box::pin(uninterrupted(move_messages(request)))),
     ),
     get(
@@ -167,8 +170,12 @@ fn check_replacement(
 }
 
 async fn move_messages(request: ApiRequest) -> ApiResult {
-    let MoveRequest { count, destination } = request.json()?;
-    let count = message_count(count)?;
+    let MoveRequest {
+        ids,
+        count,
+        destination,
+    } = request.json()?;
+    let wanted = Wanted::parse(ids, count)?;
     let queue = queues::named(&request)?;
     if *destination == *queue.name {
         return Err(ApiError::bad_request(format!(
@@ -185,9 +192,18 @@ async fn move_messages(request: ApiRequest) -> ApiResult {
         removes_user_id: !request.caller.is_administrator(),
         ..Changes::default()
     };
-    let prepare = |_: usize, message: &mut Message| Ok(changes.apply(message)?);
-    let moved = move_first(&request, &vec![destination.as_str(); count], prepare).await?;
-    Ok(ApiResponse::Json(json!(Moved {
-        moved: moved as u64
-    })))
+    let (moved, outcome) = match wanted {
+        Wanted::First(count) => {
+            let moved = move_first(&request, count, &destination, &changes).await?;
+            (moved as u64, Outcome::default())
+        }
+        ids @ Wanted::Ids(_) => {
+            let route = |_: &warren_model::Message, copy: &mut Message| {
+                changes.apply(copy)?;
+                Ok(destination.clone())
+            };
+            move_selected(&request, ids, route).await?
+        }
+    };
+    Ok(ApiResponse::Json(json!(Moved { moved, outcome })))
 }

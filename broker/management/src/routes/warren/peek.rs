@@ -2,16 +2,20 @@
 
 use std::sync::Arc;
 
-use serde_json::Value as Json;
+use axum::http::StatusCode;
+use serde_json::{Value as Json, json};
 use warren_budget::Class;
 use warren_json::tables::cost_of_table;
 use warren_json::typed_fields::typed_fields;
 use warren_platform::blocking;
-use warren_queue::{Delivery, PeekRange};
+use warren_queue::{Delivery, MessageId, PeekError, PeekRange, Peeked, Selection};
 use warren_topology::QueueRecord;
 use warren_transfer::message::Message;
 
+use super::death::death_of;
+use super::selected_messages::parse_ids;
 use crate::limits::{GET_BYTES, GET_MESSAGES};
+use crate::query::Query;
 use crate::request::ApiRequest;
 use crate::response::{ApiError, ApiResponse, ApiResult};
 use crate::route_types::Handler::Async;
@@ -23,9 +27,9 @@ pub(crate) const ROUTES: &[Route] = &[get(
     "/api/warren/queues/{vhost}/{queue}/messages",
     Access::Management,
     ResponseSize::List,
-    "Read ready messages and leave the queue as it is: up to `count` messages after the first `skip`, with `truncate` \
-     bytes of each payload. `typed_headers=true` adds the headers as a list of name, type and exact text. The `id` of a \
-     message distinguishes it from the others in its queue, until a restart or a change of the leader.",
+    "Read ready messages and leave the queue as it is: up to `count` messages after the first `skip`, or those of the \
+     comma-separated `ids` that are still ready. Returns `truncate` bytes of each payload. `typed_headers=true` adds the \
+     headers as a list of name, type and exact text.",
     Async(|request| Box::pin(peek(request))),
 )];
 
@@ -40,21 +44,20 @@ const TYPED_HEADERS_COST: u64 = 8;
 
 async fn peek(request: ApiRequest) -> ApiResult {
     let queue = readable_queue(&request)?;
-    let count = number(&request, "count", COUNT)?;
-    let truncate = number(&request, "truncate", usize::MAX)?;
-    if count > GET_MESSAGES {
-        return Err(ApiError::bad_request(format!(
-            "count {count} is more than {GET_MESSAGES}"
-        )));
-    }
-    let skip = number(&request, "skip", 0)? as u64;
+    let truncate = request.query.number("truncate")?.unwrap_or(usize::MAX);
+    let (selection, count) = selection(&request.query)?;
+    let first_place = match selection {
+        Selection::Skip(skip) => Some(skip),
+        Selection::After(_) | Selection::Ids(_) => None,
+    };
     let format = PayloadFormat {
         base64: false,
         truncate,
     };
     let has_types = request.query.flag("typed_headers");
     let mut peeked = Vec::new();
-    for delivery in read_messages(&request, queue, skip, count).await? {
+    let range = page_of(&request, selection, count);
+    for (id, delivery) in read_messages(&request, queue, range).await?.messages {
         let head = without_body(&delivery);
         let charged = async {
             if has_types {
@@ -65,17 +68,20 @@ async fn peek(request: ApiRequest) -> ApiResult {
             charge_json(&head, delivery.message.body(), format, &request.memory).await
         };
         match charged.await {
-            Ok(()) => peeked.push((head, delivery)),
+            Ok(()) => peeked.push((id, head, delivery)),
             Err(error) if peeked.is_empty() => return Err(error),
             Err(_) => break,
         }
     }
     let held = (request.permit.clone(), Arc::clone(&request.memory));
     let shown = blocking::run_with_permit(held, move || {
-        let messages = (skip..).zip(&peeked);
+        let messages = (0..).zip(&peeked);
         messages
-            .map(|(place, (head, delivery))| {
-                let mut message = to_json(place, head, delivery, format);
+            .map(|(index, (id, head, delivery))| {
+                let mut message = to_json(*id, head, delivery, format);
+                if let Some(first) = first_place {
+                    message["place"] = (first + index).into();
+                }
                 if has_types {
                     message["typed_headers"] = typed_fields(head.headers());
                 }
@@ -89,37 +95,63 @@ async fn peek(request: ApiRequest) -> ApiResult {
         .map_err(|_| ApiError::defect())
 }
 
-/// Reads up to `count` ready messages after the first `skip`, charging them to the request's memory.
+/// Returns the messages that a query asks for, and their maximum number.
+fn selection(query: &Query) -> Result<(Selection, usize), ApiError> {
+    if let Some(ids) = query.get("ids") {
+        let ids = parse_ids(&ids.split(',').collect::<Vec<_>>())?;
+        return Ok((Selection::Ids(ids), GET_MESSAGES));
+    }
+    let count = query.number("count")?.unwrap_or(COUNT);
+    if count > GET_MESSAGES {
+        return Err(ApiError::bad_request(format!(
+            "count {count} is more than {GET_MESSAGES}"
+        )));
+    }
+    Ok((Selection::Skip(query.number("skip")?.unwrap_or(0)), count))
+}
+
+/// Returns a range of up to `count` messages, with as many bytes as one request may read.
+pub(super) fn page_of(request: &ApiRequest, selection: Selection, count: usize) -> PeekRange {
+    let limit = request.handles.alarms.memory().limit;
+    PeekRange {
+        selection,
+        count,
+        bytes: GET_BYTES.min((limit / READ_SHARE) as usize),
+    }
+}
+
+/// Reads ready messages, charging them to the request's memory.
 pub(super) async fn read_messages(
     request: &ApiRequest,
     queue: &QueueRecord,
-    skip: u64,
-    count: usize,
-) -> Result<Vec<Delivery>, ApiError> {
+    range: PeekRange,
+) -> Result<Peeked, ApiError> {
     let handles = &request.handles;
     let memory = &request.memory;
-    let limit = handles.alarms.memory().limit;
-    let bytes = (limit / READ_SHARE).min(GET_BYTES as u64);
-    // The last message may overshoot `bytes` by an unknown amount, so reserve for the worst case and refund afterwards.
+    // The last message may overshoot the range by an unknown amount, so reserve for the worst case and refund afterwards.
     let largest = handles
         .amqp
         .message_limits
         .body_bytes
         .min(handles.alarms.budget.usage(Class::IncompleteInput).ceiling);
     let before = memory.charged();
-    memory.charge(bytes + largest).await?;
-    let range = PeekRange {
-        skip,
-        count,
-        bytes: bytes as usize,
-    };
-    let messages = handles.statistics.peek(queue, range).await;
+    memory.charge(range.bytes as u64 + largest).await?;
+    let peeked = handles.messages.peek(queue, range).await?;
     memory.refund_to(before);
-    let sizes = messages
+    let peeked = peeked.map_err(|error| match error {
+        PeekError::QueueGone => ApiError::not_found(),
+        PeekError::StaleCursor => ApiError::new(
+            StatusCode::CONFLICT,
+            "stale_cursor",
+            "the broker restarted or failed over, or the queue was declared again; start the search again",
+        ),
+    })?;
+    let sizes = peeked
+        .messages
         .iter()
-        .map(|delivery| delivery.message.size() as u64);
+        .map(|(_, it)| it.message.size() as u64);
     memory.try_charge(sizes.sum())?;
-    Ok(messages)
+    Ok(peeked)
 }
 
 /// Returns the queue in the path, checking that the caller may read from it.
@@ -142,14 +174,6 @@ pub(super) fn readable_queue(request: &ApiRequest) -> Result<&Arc<QueueRecord>, 
     )))
 }
 
-fn number(request: &ApiRequest, name: &str, default: usize) -> Result<usize, ApiError> {
-    let Some(text) = request.query.get(name) else {
-        return Ok(default);
-    };
-    text.parse()
-        .map_err(|_| ApiError::bad_request(format!("{name}={text} must be a whole number")))
-}
-
 fn without_body(delivery: &Delivery) -> Message {
     Message {
         is_redelivered: delivery.is_redelivered(),
@@ -157,19 +181,16 @@ fn without_body(delivery: &Delivery) -> Message {
     }
 }
 
-/// Renders a message in the format of `POST …/get`. `place` is its zero-based position among the ready messages.
-fn to_json(place: u64, head: &Message, delivery: &Delivery, format: PayloadFormat) -> Json {
+/// Renders a message in the format of `POST …/get`, with our additional fields.
+fn to_json(id: MessageId, head: &Message, delivery: &Delivery, format: PayloadFormat) -> Json {
     let mut object = message_json(head, delivery.message.body(), format);
-    if let Some(fields) = object.as_object_mut() {
-        fields.insert("place".to_owned(), place.into());
-        // Send the ID as a string, since JavaScript can't represent 64-bit integers.
-        fields.insert("id".to_owned(), delivery.position.to_string().into());
-        fields.insert("delivery_count".to_owned(), delivery.delivery_count.into());
-        fields.extend(
-            delivery
-                .offset
-                .map(|offset| ("offset".to_owned(), offset.into())),
-        );
+    object["id"] = id.to_string().into();
+    object["delivery_count"] = delivery.delivery_count.into();
+    if let Some(offset) = delivery.offset {
+        object["offset"] = offset.into();
+    }
+    if let Some(death) = death_of(&delivery.message) {
+        object["death"] = json!(death);
     }
     object
 }

@@ -33,7 +33,8 @@ fn report(request: &ApiRequest) -> ApiResult {
             consumers.len()
         )));
     }
-    request.handles.scaling.set(consumers);
+    let now_ms = request.handles.clock.unix_millis();
+    request.handles.scaling.set(consumers, now_ms);
     Ok(ApiResponse::Done)
 }
 

@@ -21,7 +21,7 @@ use warren_queue::{QueueFilter, QueueKind, QueueSettings};
 use warren_topology::{QueueNames, QueueSelector, Topology};
 
 use crate::handles::ApiHandles;
-use crate::limits::{PATTERN_QUEUES, STATISTICS_LIFETIME, STATISTICS_QUEUES};
+use crate::limits::{PATTERN_QUEUES, STATISTICS_QUEUES, STREAM_LIFETIME};
 use crate::request::ApiRequest;
 use crate::response::{ApiError, ApiResponse, ApiResult};
 use crate::route_types::Handler::Async;
@@ -167,12 +167,12 @@ enum Written {
 }
 
 impl StatisticsWriter {
-    /// Streams until the reader disconnects or [`STATISTICS_LIFETIME`] expires, which forces it to authenticate again.
+    /// Streams until the reader disconnects or [`STREAM_LIFETIME`] expires, which forces it to authenticate again.
     async fn run(mut self) {
         self.handles
             .statistics
             .watch(ShardId::METADATA, &self.woken);
-        let end = Instant::now() + STATISTICS_LIFETIME;
+        let end = Instant::now() + STREAM_LIFETIME;
         let mut alive = interval(KEEPALIVE_INTERVAL);
         alive.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // A poll can miss changes that aren't committed yet, so only start the rate limit when a line is actually

@@ -7,5 +7,7 @@ pub mod dead_letter_flush;
 pub mod inbox;
 pub(crate) mod lagging_queues;
 pub mod metadata;
+pub mod queue_messages;
 pub mod signal;
 pub mod stopping;
+pub mod tail;

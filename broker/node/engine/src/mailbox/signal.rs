@@ -10,11 +10,13 @@ use warren_budget::Charge;
 use warren_model::command::Moves;
 use warren_model::{ConnectionId, Location, QueueId, ShardId};
 use warren_queue::{
-    Delivery, DrainScope, PeekRange, QueueFilter, QueueSample, QueueStatistics, Shard,
-    ShardSummary, Snapshot,
+    DrainScope, MessageId, PeekError, PeekRange, Peeked, QueueFilter, QueueSample, QueueStatistics,
+    Shard, ShardSummary, Snapshot,
 };
 use warren_replication::RecordId;
 use warren_storage::AppendedRecord;
+
+use crate::mailbox::tail::TailSender;
 
 /// A message that bypasses a shard's inbox, which the shard may not be reading. It is either a
 /// result from the message log or a request that must not wait.
@@ -49,8 +51,14 @@ pub enum ShardSignal {
         /// deliveries from those queues.
         reply: oneshot::Sender<u64>,
     },
+    /// Load the requested messages into the page cache in the background, then continue with [`Self::Peek`].
+    LoadAndPeek(Box<PeekRequest>),
     /// Reply with a queue's ready messages without delivering them.
-    Peek(QueueId, PeekRange, oneshot::Sender<Vec<Delivery>>),
+    Peek(Box<PeekRequest>),
+    /// Delete these ready messages. Once that is committed, reply with the IDs of those that were not ready.
+    Discard(QueueId, Vec<MessageId>, oneshot::Sender<Vec<MessageId>>),
+    /// Send copies of the messages that are routed to this queue.
+    Tail(QueueId, TailSender),
     /// Send the activity of each queue since the last sample.
     Sample(oneshot::Sender<Vec<QueueSample>>),
     /// Remove the corrupt messages in this segment of the message log.
@@ -59,6 +67,14 @@ pub enum ShardSignal {
     Loaded(QueueId),
     /// Memory is short. Page out transient messages beyond this number of bytes.
     PageOut(u64),
+}
+
+/// A request for [`Shard::peek`].
+#[derive(Debug)]
+pub struct PeekRequest {
+    pub(crate) queue: QueueId,
+    pub(crate) range: PeekRange,
+    pub(crate) reply: oneshot::Sender<Result<Peeked, PeekError>>,
 }
 
 /// A shard's part of a checkpoint.

@@ -595,7 +595,10 @@ impl MetadataTask {
             | ShardSignal::Checkpointed(_)
             | ShardSignal::Statistics(..)
             | ShardSignal::Drain { .. }
-            | ShardSignal::Peek(..)
+            | ShardSignal::LoadAndPeek(_)
+            | ShardSignal::Peek(_)
+            | ShardSignal::Discard(..)
+            | ShardSignal::Tail(..)
             | ShardSignal::Sample(_)
             | ShardSignal::Loaded(_)
             | ShardSignal::PageOut(_)

@@ -200,6 +200,13 @@ impl LogBodyReader {
         }
     }
 
+    /// Loads messages into the page cache in the background, then sends `signal` to the shard. Needs a loader.
+    pub(crate) fn load_then(&self, messages: Vec<Location>, signal: ShardSignal) {
+        if let Some((loader, signals)) = &self.loader {
+            loader.load(messages, signal, signals.clone());
+        }
+    }
+
     /// Frees the cached buffers, which are otherwise only evicted by later reads.
     pub(crate) fn forget_reads(&mut self) {
         self.reads.clear();
@@ -379,9 +386,7 @@ impl BodyReader for LogBodyReader {
     }
 
     fn load(&mut self, queue: QueueId, at: Location) {
-        if let Some((loader, signals)) = &self.loader {
-            loader.load(queue, at, signals.clone());
-        }
+        self.load_then(vec![at], ShardSignal::Loaded(queue));
     }
 
     fn read_ahead(&mut self, messages: Vec<Location>) {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 use tokio::sync::mpsc::WeakUnboundedSender;
-use warren_model::{Location, QueueId};
+use warren_model::Location;
 use warren_platform::blocking;
 use warren_storage::{FileDisk, LogReader};
 use warren_telemetry::metrics::Metrics;
@@ -48,19 +48,26 @@ impl Loader {
         });
     }
 
-    /// Reads a message for `queue` in the background, then sends [`ShardSignal::Loaded`] to its shard.
+    /// Reads messages into the page cache in the background, then sends `signal` to their shard.
     pub(crate) fn load(
         &self,
-        queue: QueueId,
-        at: Location,
+        messages: Vec<Location>,
+        signal: ShardSignal,
         shard: WeakUnboundedSender<ShardSignal>,
     ) {
         let reader = self.reader.clone();
         spawn(&self.loads, move || {
-            // The shard handles errors when it reads the message.
-            let _ = reader.load(position(at));
+            let ranges = merge_neighbours(messages);
+            // Start all reads before waiting for the first, so that the disk can work on them in parallel.
+            for range in ranges.iter().skip(1) {
+                reader.start_read(position(*range));
+            }
+            for range in ranges {
+                // The shard handles errors when it reads the messages.
+                let _ = reader.load(position(range));
+            }
             if let Some(shard) = shard.upgrade() {
-                let _ = shard.send(ShardSignal::Loaded(queue));
+                let _ = shard.send(signal);
             }
         });
     }

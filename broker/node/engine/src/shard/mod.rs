@@ -15,10 +15,10 @@ use arc_swap::ArcSwap;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tracing::{error, info, warn};
-use warren_model::ShardId;
+use warren_model::{QueueId, ShardId};
 use warren_platform::logging;
 use warren_platform::timer::Timer;
-use warren_queue::{Flushed, Shard, ShardInput, ShardOutput};
+use warren_queue::{Flushed, MessageId, PublishBatch, Shard, ShardInput, ShardOutput};
 use warren_replication::{Member, SharedMember};
 use warren_resources::alarms::{AlarmSet, Alarms};
 use warren_resources::clock::Clock;
@@ -37,6 +37,7 @@ use crate::mailbox::metadata::{Deletions, MetadataHandle};
 use crate::mailbox::signal::{
     Compaction, Contribution, RaftReport, ShardReport, ShardSignal, ShardState,
 };
+use crate::mailbox::tail::TailSender;
 use crate::node_log::body_reader::LogBodyReader;
 use crate::node_log::corruption_report::CorruptionReport;
 use crate::node_log::log::{NodeLog, location};
@@ -85,8 +86,10 @@ pub struct ShardTask {
     commit_latency: Duration,
     /// Index of the last record in a checkpoint.
     snapshot: u64,
-    /// Snapshots whose content is not committed yet, oldest first.
-    snapshots: VecDeque<(mpsc::UnboundedSender<Contribution>, Contribution)>,
+    /// Replies that wait for a [`ShardInput::Mark`], oldest first.
+    after_commit: VecDeque<AfterCommit>,
+    /// The readers that are watching a queue's incoming messages.
+    tails: Vec<(QueueId, TailSender)>,
     consensus: Consensus,
     corruption: CorruptionReport,
     topology: Arc<ArcSwap<Topology>>,
@@ -95,6 +98,12 @@ pub struct ShardTask {
     paging_state: PagingState,
     /// This shard's contribution to the node's backlog reserve.
     backlog_reserve: u64,
+}
+
+/// A reply that must not be sent before the state it describes is committed.
+enum AfterCommit {
+    Snapshot(mpsc::UnboundedSender<Contribution>, Contribution),
+    Discard(oneshot::Sender<Vec<MessageId>>, Vec<MessageId>),
 }
 
 /// The parts of a shard task that belong to this shard alone.
@@ -183,7 +192,8 @@ impl ShardTask {
             proposed: VecDeque::new(),
             commit_latency: Duration::ZERO,
             snapshot: 0,
-            snapshots: VecDeque::new(),
+            after_commit: VecDeque::new(),
+            tails: Vec::new(),
             consensus: log.consensus.clone(),
             corruption: handles.corruption.clone(),
             topology: handles.topology.clone(),
@@ -299,6 +309,11 @@ impl ShardTask {
             match message {
                 ShardMessage::Inputs(inputs) => {
                     for input in inputs {
+                        if !self.tails.is_empty()
+                            && let ShardInput::Publish(batch) = &input
+                        {
+                            self.copy_to_tails(batch);
+                        }
                         self.shard.handle(input, &mut self.bodies, output);
                     }
                 }
@@ -358,9 +373,25 @@ impl ShardTask {
                 let is_open = |connection| self.connections.contains(connection);
                 let _ = reply.send(held + self.shard.absent_claimants(&*scope, is_open));
             }
-            ShardSignal::Peek(queue, range, reply) => {
+            ShardSignal::LoadAndPeek(request) => {
+                let locations = self.shard.peek_locations(request.queue, &request.range);
+                self.bodies.load_then(locations, ShardSignal::Peek(request));
+            }
+            ShardSignal::Peek(request) => {
                 self.tick(output);
-                drop(reply.send(self.shard.peek(queue, range, &mut self.bodies)));
+                let peeked = self
+                    .shard
+                    .peek(request.queue, &request.range, &mut self.bodies);
+                drop(request.reply.send(peeked));
+            }
+            ShardSignal::Discard(queue, ids, reply) => {
+                self.tick(output);
+                let missing = self.shard.discard(queue, &ids, &mut self.bodies, output);
+                self.reply_after_commit(AfterCommit::Discard(reply, missing), output);
+            }
+            ShardSignal::Tail(queue, tail) => {
+                self.tails.retain(|(_, tail)| !tail.is_closed());
+                self.tails.push((queue, tail));
             }
             ShardSignal::Sample(reply) => {
                 self.tick(output);
@@ -400,9 +431,7 @@ impl ShardTask {
                 if self.consensus.read(Member::has_others) {
                     // The snapshot may include uncommitted settlements that another leader wouldn't
                     // have, so hold it back until they commit.
-                    self.snapshots.push_back((reply, contribution));
-                    self.shard
-                        .handle(ShardInput::Mark, &mut self.bodies, output);
+                    self.reply_after_commit(AfterCommit::Snapshot(reply, contribution), output);
                 } else {
                     // The checkpoint task may have ended early.
                     let _ = reply.send(contribution);
@@ -410,6 +439,22 @@ impl ShardTask {
             }
         }
         Ok(())
+    }
+
+    /// Sends a reply once everything that the shard has done so far is committed.
+    fn reply_after_commit(&mut self, reply: AfterCommit, output: &mut ShardOutput) {
+        self.after_commit.push_back(reply);
+        self.shard
+            .handle(ShardInput::Mark, &mut self.bodies, output);
+    }
+
+    fn copy_to_tails(&mut self, batch: &PublishBatch) {
+        self.tails.retain(|(_, tail)| !tail.is_closed());
+        batch.for_each_message(|target, message| {
+            for (_, tail) in self.tails.iter().filter(|(queue, _)| *queue == target) {
+                tail.send(message);
+            }
+        });
     }
 
     fn apply_entry(&mut self, record: &AppendedRecord, output: &mut ShardOutput) {
@@ -517,9 +562,12 @@ impl ShardTask {
         for (request, deleted) in output.deleted.drain(..) {
             self.deletions.answer(request, deleted);
         }
-        for (reply, contribution) in self.snapshots.drain(..mem::take(&mut output.marks)) {
-            // The checkpoint task may have ended early.
-            let _ = reply.send(contribution);
+        for waiting in self.after_commit.drain(..mem::take(&mut output.marks)) {
+            // The requester may have stopped waiting.
+            match waiting {
+                AfterCommit::Snapshot(reply, contribution) => drop(reply.send(contribution)),
+                AfterCommit::Discard(reply, missing) => drop(reply.send(missing)),
+            }
         }
     }
 }

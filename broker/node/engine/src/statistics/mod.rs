@@ -23,8 +23,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Notify, oneshot};
 use warren_model::{ConnectionId, ConsumerKey, QueueId, ShardId};
 use warren_queue::{
-    ConsumerStatistics, Delivery, DrainScope, PeekRange, QueueFilter, QueueSample, QueueStatistics,
-    ShardSummary,
+    ConsumerStatistics, DrainScope, QueueFilter, QueueSample, QueueStatistics, ShardSummary,
 };
 use warren_session::{ChannelCounters, ChannelStatistics, SessionStatistics, SubscriberStatistics};
 use warren_telemetry::metrics::{Metrics, Traffic};
@@ -385,17 +384,6 @@ impl Statistics {
         let asked = busy.map(|(_, shard)| ask(shard, ShardSignal::Sample));
         let samples = join_all(asked).await.into_iter().flatten().flatten();
         samples.map(|sample| (sample.queue, sample)).collect()
-    }
-
-    /// Returns a queue's ready messages without delivering them, or nothing if the shard has
-    /// stopped.
-    pub async fn peek(&self, queue: &QueueRecord, range: PeekRange) -> Vec<Delivery> {
-        match self.signals.get(usize::from(queue.shard.0)) {
-            Some(shard) => ask(shard, |reply| ShardSignal::Peek(queue.id, range, reply))
-                .await
-                .unwrap_or_default(),
-            None => Vec::new(),
-        }
     }
 
     /// Begins or ends a drain of these connections in all shards. The shards get the request before this call returns.
