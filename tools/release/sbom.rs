@@ -5,12 +5,16 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use serde_json::{Value, json};
 use warren_testkit::command::output_of;
 use warren_testkit::release::{VERSION, target_directory, workspace};
 
 use crate::names::PARTS;
 
 const TOOL: &str = "cargo-cyclonedx@0.5.10";
+
+/// The version of uPlot in the management UI. Cargo doesn't know about it, so we add it to the broker's SBOM.
+const UPLOT: &str = "1.6.32";
 
 /// Writes `warren-<part>-<version>.cdx.json` for each part. Installs cargo-cyclonedx in `target/tools` on first use.
 pub(crate) fn write(dist: &Path) -> Result<()> {
@@ -30,11 +34,13 @@ pub(crate) fn write(dist: &Path) -> Result<()> {
     // The tool has no output directory: it writes a file next to every manifest in the workspace.
     for part in PARTS {
         let from = workspace().join(part).join("sbom.cdx.json");
-        fs::copy(
-            &from,
-            dist.join(format!("warren-{part}-{VERSION}.cdx.json")),
-        )
-        .with_context(|| format!("copy {}", from.display()))?;
+        let text = fs::read(&from).with_context(|| format!("read {}", from.display()))?;
+        let mut sbom: Value = serde_json::from_slice(&text)?;
+        if part == "broker" {
+            add_uplot(&mut sbom)?;
+        }
+        let to = dist.join(format!("warren-{part}-{VERSION}.cdx.json"));
+        fs::write(to, serde_json::to_vec_pretty(&sbom)?)?;
     }
     output_of(
         Command::new("find")
@@ -43,4 +49,38 @@ pub(crate) fn write(dist: &Path) -> Result<()> {
             .current_dir(workspace()),
     )?;
     Ok(())
+}
+
+fn add_uplot(sbom: &mut Value) -> Result<()> {
+    let purl = format!("pkg:npm/uplot@{UPLOT}");
+    let components = sbom["components"].as_array_mut();
+    components
+        .context("the SBOM lists no components")?
+        .push(json!({
+            "type": "library",
+            "bom-ref": purl,
+            "name": "uplot",
+            "version": UPLOT,
+            "licenses": [{"expression": "MIT"}],
+            "purl": purl,
+        }));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sbom_lists_the_vendored_version_of_uplot() -> Result<()> {
+        let mut sbom = json!({"components": []});
+        add_uplot(&mut sbom)?;
+        let version = sbom["components"][0]["version"]
+            .as_str()
+            .context("a version")?;
+        let path = "broker/management/src/ui/files/vendor/uplot/uPlot.esm.js";
+        let code = fs::read_to_string(workspace().join(path))?;
+        assert!(code.contains(&format!("uPlot (v{version})")));
+        Ok(())
+    }
 }

@@ -53,10 +53,11 @@ fn newcomer_does_the_first_steps_without_a_terminal() -> Result<()> {
     };
     app.send(1, ToServer::BasicReject(reject))?;
     wait_until(HANG, || Ok(app.declare_queue("failed", true, true)?.0 == 1))?;
-    ui.read_first_message("#/queues/shop/failed")?;
+    ui.go("#/queues/shop/failed")?;
+    ui.open_first_message()?;
     ui.browser.wait_for("order 1")?;
     ui.browser
-        .wait_for(r#"It had been published to exchange "orders""#)?;
+        .wait_at("//div[dt = 'original exchange' and dd = 'orders']")?;
     ui.check_console()
 }
 
@@ -96,15 +97,19 @@ fn dangerous_dialogs_name_the_virtual_host_and_change_only_that_one() -> Result<
         ui.add_objects(vhost, "a/b%")?;
     }
     ui.browser.choose("//header/select", "staging")?;
-    for (view, button) in [
-        ("#/policies", "Delete"),
-        ("#/queues/staging/a%2Fb%25", "Purge"),
-        ("#/queues/staging/a%2Fb%25", "Unbind"),
-        ("#/queues/staging/a%2Fb%25", "Delete"),
-        ("#/exchanges/staging/a%2Fb%25", "Delete"),
+    for (view, action, is_in_menu) in [
+        ("#/policies", "Delete", false),
+        ("#/queues/staging/a%2Fb%25", "Purge messages", true),
+        ("#/queues/staging/a%2Fb%25", "Unbind", false),
+        ("#/queues/staging/a%2Fb%25", "Delete queue", true),
+        ("#/exchanges/staging/a%2Fb%25", "Delete exchange", true),
     ] {
         ui.go(view)?;
-        ui.browser.click(button)?;
+        if is_in_menu {
+            ui.pick(action)?;
+        } else {
+            ui.browser.click(action)?;
+        }
         ui.browser
             .wait_at("//dialog//h2[contains(., 'Virtual host staging')]")?;
         ui.complete(&[])?;
@@ -133,7 +138,8 @@ fn exported_definitions_restore_a_deleted_virtual_host() -> Result<()> {
         .wait_for("The file contains objects from virtual host shop.")?;
     ui.browser.click("Cancel")?;
     ui.go("#/vhosts/shop")?;
-    ui.submit("Delete", &[("Type the name", "shop")])?;
+    ui.pick("Delete virtual host")?;
+    ui.complete(&[("Type the name", "shop")])?;
     ensure!(ui.broker.api("/api/queues")? == json!([]));
     ui.go("#/definitions")?;
     ui.submit("Import definitions", &[("File", &file.to_string_lossy())])?;
@@ -212,7 +218,7 @@ fn deletion_of_an_empty_virtual_host_asks_again_after_messages_have_arrived() ->
     let mut ui = UiSession::start()?;
     ui.client.declare_queue("orders", true, false)?;
     ui.go("#/vhosts/%2F")?;
-    ui.browser.click("Delete")?;
+    ui.pick("Delete virtual host")?;
     ui.browser.wait_for("That includes 0 messages")?;
     ui.publish("orders", &["late"])?;
     ui.confirm(&[("Type the name", "/")])?;
@@ -231,7 +237,7 @@ fn objects_of_the_operator_name_their_declaration() -> Result<()> {
     ui.go("#/queues")?;
     ui.browser.wait_for("Kubernetes")?;
     ui.go("#/queues/shop/orders")?;
-    ui.browser.click("Delete")?;
+    ui.pick("Delete queue")?;
     ui.browser
         .wait_at("//dialog[contains(., 'its Queue resource in namespace shop')]")
 }

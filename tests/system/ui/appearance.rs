@@ -14,7 +14,7 @@ const DARK_PHONE: Screen = Screen {
 
 /// Returns the elements that are wider than the window.
 const WIDE: &str = "const found = [...document.querySelectorAll('#page > * *, dialog *')]
-    .filter((element) => !element.closest('nav, svg, .preview, .drawing') && element.getBoundingClientRect().right > innerWidth + 1);
+    .filter((element) => !element.closest('nav, svg, .plot, .preview, .drawing') && element.getBoundingClientRect().right > innerWidth + 1);
     return found.map((element) => element.outerHTML.slice(0, 200));";
 
 impl UiSession {
@@ -70,7 +70,8 @@ fn all_views_are_accessible_and_fit_on_a_phone() -> Result<()> {
         ui.browser.wait_for("Settings")?;
         ui.check_appearance().context(list)?;
     }
-    ui.read_first_message("#/queues/%2F/orders.dead")?;
+    ui.go("#/queues/%2F/orders.dead")?;
+    ui.open_first_message()?;
     ui.browser.wait_for("Queued messages")?;
     ui.check_appearance()?;
     ui.check_console()

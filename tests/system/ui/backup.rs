@@ -33,7 +33,8 @@ impl Accident {
             backup = ui.broker.api("/api/warren/backup")?["backup"].take();
             Ok(backup["complete"] == true)
         })?;
-        ui.submit("Purge", &[])?;
+        ui.pick("Purge messages")?;
+        ui.complete(&[])?;
         ensure!(ui.ready("orders")? == 0);
         Ok(Self {
             ui,

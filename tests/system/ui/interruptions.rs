@@ -13,7 +13,7 @@ use super::UiSession;
 const ORDERS: &str = "#/queues/%2F/orders";
 
 /// Starts a proxy. If the returned flag is set, it clears the flag, and closes the connection instead of the next response to a `POST`.
-fn start_lossy_proxy(broker: SocketAddr) -> Result<(SocketAddr, Arc<AtomicBool>)> {
+pub(super) fn start_lossy_proxy(broker: SocketAddr) -> Result<(SocketAddr, Arc<AtomicBool>)> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let drops = Arc::new(AtomicBool::new(false));
     let started = (listener.local_addr()?, Arc::clone(&drops));
@@ -61,7 +61,7 @@ fn discard_whose_response_is_lost_happens_once() -> Result<()> {
     let (proxy, drops) = start_lossy_proxy(ui.broker.management)?;
     ui.browser.open(&format!("http://{proxy}/{ORDERS}"))?;
     ui.log_in("guest")?;
-    ui.browser.click("Discard")?;
+    ui.pick("Discard messages")?;
     drops.store(true, Ordering::SeqCst);
     ui.complete(&[])?;
     assert_eq!(ui.ready("orders")?, 2);
@@ -75,7 +75,7 @@ fn back_closes_the_dialog_of_the_previous_view() -> Result<()> {
         ui.client.declare_queue(queue, true, false)?;
         ui.go(&format!("#/queues/%2F/{queue}"))?;
     }
-    ui.browser.click("Purge")?;
+    ui.pick("Purge messages")?;
     ui.browser.wait_at("//dialog")?;
     ui.browser.run("history.back()")?;
     ui.browser.wait_at("//body[not(dialog)]")
@@ -86,7 +86,7 @@ fn interrupted_action_is_reported_after_the_next_login() -> Result<()> {
     let mut ui = UiSession::start()?;
     ui.client.declare_queue("orders", true, false)?;
     ui.go(ORDERS)?;
-    ui.browser.click("Discard")?;
+    ui.pick("Discard messages")?;
     ui.broker.freeze()?;
     ui.confirm(&[])?;
     ui.browser.run("localStorage.clear()")?;

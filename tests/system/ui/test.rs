@@ -3,11 +3,13 @@
 mod administration;
 mod appearance;
 mod backup;
+mod charts;
 mod interruptions;
 mod limits;
 mod login;
 mod messages;
 mod migration;
+mod queues;
 
 use std::thread;
 
@@ -91,6 +93,13 @@ impl UiSession {
         self.complete(fields)
     }
 
+    /// Clicks on an action in the view's menu.
+    fn pick(&self, action: &str) -> Result<()> {
+        self.browser.click("More")?;
+        self.browser
+            .click_at(&format!("//*[@popover]/button[. = '{action}']"))
+    }
+
     /// Confirms the open dialog, and waits for its success.
     fn complete(&self, fields: &[(&str, &str)]) -> Result<()> {
         self.confirm(fields)?;
@@ -109,10 +118,9 @@ impl UiSession {
         self.browser.click_at("//dialog//button[not(@type)]")
     }
 
-    fn read_first_message(&self, queue_view: &str) -> Result<()> {
-        self.go(queue_view)?;
-        self.browser.click("Read messages")?;
-        self.browser.click_at("//*[@class = 'messages']//summary")?;
+    /// Opens the first message in the list on screen.
+    fn open_first_message(&self) -> Result<()> {
+        self.browser.click_at("//button[@class = 'preview']")?;
         self.browser.wait_at("//pre")
     }
 
@@ -201,12 +209,12 @@ impl UiSession {
 
 #[test]
 fn dialog_for_an_empty_queue_asks_again_after_messages_have_arrived() -> Result<()> {
-    for action in ["Purge", "Delete"] {
+    for action in ["Purge messages", "Delete queue"] {
         let mut ui = UiSession::start()?;
         ui.client.declare_queue("orders", true, false)?;
         ui.browser.click("orders")?;
         ui.browser.wait_for("The queue is empty")?;
-        ui.browser.click(action)?;
+        ui.pick(action)?;
         ui.browser.wait_for("permanently deletes")?;
         ui.publish("orders", &["late"])?;
         ui.browser
@@ -230,7 +238,7 @@ fn messages_are_read_without_a_change_and_purged_after_a_question() -> Result<()
     let first = first.ok_or_else(|| anyhow::anyhow!("the queue still has its messages"))?;
     ensure!(first.body == b"first" && !first.redelivered, "{first:?}");
     ui.client.requeue(first.delivery_tag, false)?;
-    ui.browser.click("Purge")?;
+    ui.pick("Purge messages")?;
     ui.browser.wait_for("permanently deletes")?;
     ui.browser
         .click_at("//dialog//button[starts-with(., 'Delete')]")?;
@@ -270,7 +278,7 @@ fn messages_move_to_a_queue_that_exists() -> Result<()> {
     ui.client.declare_queue("old", true, false)?;
     ui.publish("old", &["one", "two"])?;
     ui.go("#/queues/%2F/old")?;
-    ui.browser.click("Move")?;
+    ui.pick("Move messages")?;
     ui.browser.type_into("To queue", "ne")?;
     ui.browser.click_at("//dialog//button[. = 'Move']")?;
     ui.browser.wait_for("does not exist in this virtual host")?;
@@ -280,7 +288,8 @@ fn messages_move_to_a_queue_that_exists() -> Result<()> {
     ui.browser.wait_for("2 messages moved.")?;
     ensure!((ui.ready("old")?, ui.ready("new")?) == (0, 2));
     ui.go("#/queues/%2F/new")?;
-    ui.submit("Discard", &[])?;
+    ui.pick("Discard messages")?;
+    ui.complete(&[])?;
     ensure!(ui.ready("new")? == 1);
     Ok(())
 }
@@ -295,7 +304,7 @@ fn move_to_a_queue_that_expires_needs_a_confirmation() -> Result<()> {
     ui.client.declare_queue("old", true, false)?;
     ui.publish("old", &["one"])?;
     ui.go("#/queues/%2F/old")?;
-    ui.browser.click("Move")?;
+    ui.pick("Move messages")?;
     ui.confirm(&[("To queue", "new")])?;
     ui.browser
         .wait_for("new expires when unused, losing its messages")?;
@@ -313,7 +322,7 @@ fn stop_ends_a_discard_after_the_current_batch() -> Result<()> {
     ui.client.declare_queue("orders", true, false)?;
     ui.publish("orders", &["order"; 1_000])?;
     ui.go("#/queues/%2F/orders")?;
-    ui.browser.click("Discard")?;
+    ui.pick("Discard messages")?;
     // A click through the driver could come after the last batch.
     ui.browser.run(
         "const cancel = document.querySelector('dialog [type = button]');
@@ -457,7 +466,7 @@ fn scaled_consumers_have_a_reason() -> Result<()> {
         .put("/api/warren/scaling", &json!({"consumers": [consumer]}))?;
     ui.browser.wait_for("2, scaling to 5")?;
     ui.browser
-        .wait_for("complete the backlog within drainWithin")?;
+        .wait_for("clear the backlog within drainWithin")?;
     Ok(())
 }
 
@@ -558,7 +567,7 @@ fn overview_shows_the_urgent_queues_first() -> Result<()> {
     ensure!(names == json!(["invoices", "orders.dead"]), "{names}");
     if std::env::var_os("WARREN_UPDATE").is_some() {
         ui.browser.show_on(Screen {
-            height: 620,
+            height: 576,
             ..DESKTOP
         })?;
         std::fs::write(PICTURE, BASE64_STANDARD.decode(ui.browser.screenshot()?)?)?;

@@ -38,7 +38,7 @@ enum Arguments {
         #[arg(default_value = "all()")]
         filter: String,
     },
-    /// Run biome, cargo-deny, lychee or mdbook in its pinned version, and install it first if necessary.
+    /// Run biome, cargo-deny, lychee, mdbook or tsc in its pinned version, and install it first if necessary.
     Tool {
         /// The name of the program.
         program: String,

@@ -1,8 +1,8 @@
 //! The pinned tools that lints and tests need. They are installed once, in the cache.
 
-use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
+use std::{env, fs};
 
 use anyhow::{Context, Result, ensure};
 use warren_host::cache::{Lock, cache_directory};
@@ -40,22 +40,51 @@ const NEXTEST: CondaPackage = CondaPackage {
     program: "cargo-nextest",
 };
 
+const NODE: CondaPackage = CondaPackage {
+    name: "nodejs",
+    version: "26.10.0",
+    program: "npx",
+};
+
+/// From npm, because conda-forge's package is two major versions behind.
+const TYPESCRIPT: &str = "typescript@7.1.2";
+
 /// Runs `program` in the root of the checkout.
 ///
 /// # Errors
 /// The tool is unknown, cannot be installed, or fails.
 pub(crate) fn run(program: &str, arguments: &[String]) -> Result<()> {
-    let package = [BIOME, DENY, LYCHEE, MDBOOK]
-        .into_iter()
-        .find(|package| package.program == program)
-        .with_context(|| format!("{program} is not one of the pinned tools"))?;
-    let status = Command::new(package.install()?)
+    let status = command(program)?
         .args(arguments)
         .current_dir(workspace())
         .status()
         .with_context(|| format!("start {program}"))?;
     ensure!(status.success(), "{program} ended with {status}");
     Ok(())
+}
+
+fn command(program: &str) -> Result<Command> {
+    if program == "tsc" {
+        return tsc();
+    }
+    let package = [BIOME, DENY, LYCHEE, MDBOOK]
+        .into_iter()
+        .find(|package| package.program == program)
+        .with_context(|| format!("{program} is not one of the pinned tools"))?;
+    Ok(Command::new(package.install()?))
+}
+
+/// Returns the TypeScript compiler, which npx downloads on first use.
+fn tsc() -> Result<Command> {
+    let npx = NODE.install()?;
+    // npx and tsc are scripts that look for `node` on the PATH.
+    let mut path = vec![npx.with_file_name("")];
+    path.extend(env::split_paths(&env::var_os("PATH").unwrap_or_default()));
+    let mut command = Command::new(npx);
+    command.env("PATH", env::join_paths(path)?);
+    command.args(["--yes", "--prefer-offline", "--ignore-scripts"]);
+    command.args(["--package", TYPESCRIPT, "--", "tsc"]);
+    Ok(command)
 }
 
 /// Returns cargo-nextest. The system tests need it, so it is compiled if no ready-made binary is available.

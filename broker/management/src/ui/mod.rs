@@ -49,6 +49,9 @@ const FILES: &[(&str, &str)] = &files![
     "index.html",
     "style.css",
     "icon.svg",
+    "vendor/uplot/LICENSE",
+    "vendor/uplot/uPlot.esm.js",
+    "vendor/uplot/uPlot.min.css",
     "api.js",
     "arguments.js",
     "chart.js",
@@ -74,6 +77,9 @@ const FILES: &[(&str, &str)] = &files![
     "views/definitions.js",
     "views/exchanges.js",
     "views/limits.js",
+    "views/message.js",
+    "views/message_actions.js",
+    "views/message_list.js",
     "views/messages.js",
     "views/migration.js",
     "views/nodes.js",
@@ -84,6 +90,7 @@ const FILES: &[(&str, &str)] = &files![
     "views/publish.js",
     "views/queue.js",
     "views/queue_actions.js",
+    "views/queue_badges.js",
     "views/queues.js",
     "views/scaling.js",
     "views/shovels.js",
@@ -206,7 +213,8 @@ impl PageFile {
             Some((_, "html")) => "text/html; charset=utf-8",
             Some((_, "css")) => "text/css; charset=utf-8",
             Some((_, "svg")) => "image/svg+xml",
-            _ => "text/javascript; charset=utf-8",
+            Some((_, "js")) => "text/javascript; charset=utf-8",
+            _ => "text/plain; charset=utf-8",
         };
         Self {
             name,
@@ -258,7 +266,10 @@ mod tests {
     #[test]
     fn first_file_names_all_others() {
         let index = std::str::from_utf8(&PAGE.files[0].plain).expect("a text");
-        for file in &PAGE.files[1..] {
+        for file in PAGE.files[1..]
+            .iter()
+            .filter(|it| !it.name.ends_with("LICENSE"))
+        {
             let link = format!("=\"page/{}/{}\"", PAGE.version, file.name);
             assert!(index.contains(&link), "{link}");
         }

@@ -24,7 +24,7 @@ const REASONS = new Map([
 
 /** An error response. `reason` is the broker's human-readable message, and `body` is the full JSON response. */
 export class ApiError extends Error {
-  constructor(status, error, reason, body = undefined) {
+  constructor(status, error, reason, body) {
     super(REASONS.get(reason) ?? reason);
     this.status = status;
     this.error = error;
@@ -84,12 +84,12 @@ export function withQuery(target, query) {
 }
 
 /** Reads an object. */
-export function get(target, query = {}, signal = undefined) {
+export function get(target, query = {}, signal) {
   return send('GET', withQuery(target, query), undefined, { signal });
 }
 
 /** Reads an object, or returns null if it does not exist. */
-export async function find(target, signal = undefined) {
+export async function find(target, signal) {
   try {
     return await get(target, {}, signal);
   } catch (error) {
@@ -119,12 +119,17 @@ export function requireUnchanged(current, shown, fields) {
 }
 
 /** Sends an object as JSON, or a file unchanged. Returns the parsed response, or null if it has no body. */
-export async function send(method, target, body = undefined, options = {}) {
+export async function send(method, target, body, options = {}) {
   const text = await request(target, { method, body: body instanceof Blob ? body : stringify(body), ...options });
   return text ? parse(text) : null;
 }
 
-/** Returns the text of a successful response, or throws. `options` are passed to `fetch`. */
+/**
+ * Returns the text of a successful response, or throws. `options` are passed to `fetch`.
+ *
+ * @param {string} target
+ * @param {Omit<RequestInit, 'headers'> & { headers?: Record<string, string> }} [options]
+ */
 export async function request(target, { method = 'GET', headers, ...options } = {}) {
   // The browser would normalize "." and ".." segments and end up addressing a different object.
   if (/\/\.{1,2}(\/|\?|$)/.test(target)) {

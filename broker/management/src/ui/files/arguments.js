@@ -76,6 +76,7 @@ function typeOf(value) {
   return { string: 'String', number: 'Number', bigint: 'Number', boolean: 'Boolean' }[typeof value] ?? 'JSON';
 }
 
+/** @param {string[]} key In the format of `QUEUE_KEYS`. */
 function entryRow([name, type, help], value) {
   const remove = () => {
     entry.closest('fieldset').querySelector('.keys button').focus();

@@ -8,7 +8,7 @@ const EFFECT = 'Unroutable dead letters are dropped, or held if the dead-letter 
  * Returns a warning if a queue's or policy's dead letters can't reach any queue, or null. `policy` is the policy
  * definition, and `queueArguments` take precedence over it. Binding keys are not checked.
  */
-export async function findDeadLetterRisk({ vhost, policy = {}, queueArguments = {} }, signal = undefined) {
+export async function findDeadLetterRisk({ vhost, policy = {}, queueArguments = {} }, signal) {
   const setting = (key) => queueArguments[`x-${key}`] ?? policy[key];
   const exchange = setting('dead-letter-exchange');
   if (!isAddressable(exchange)) return null;

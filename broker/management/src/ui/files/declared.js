@@ -8,7 +8,7 @@ import { stringify } from './json.js';
  * Loads the operator-managed objects of one `kind`, in one virtual host or in all. Pass `name` to load only one object
  * or its bindings. Returns a function that maps an object to where it is declared, or to undefined if it isn't managed.
  */
-export async function loadOwners(kind, vhost, signal, name = undefined) {
+export async function loadOwners(kind, vhost, signal, name) {
   const declared = await get('warren/declared', { kind, vhost, name }, signal);
   const owners = new Map(declared.map((object) => [identity(kind, object), owner(object)]));
   return (object) => owners.get(identity(kind, object));

@@ -30,6 +30,17 @@ export class PartialFailure extends Error {}
  *
  * `run(values, form, progress)` receives the values of `fields` by name and may return a success message. A long action
  * reports its status by calling `progress`, which returns false once the user has stopped it.
+ *
+ * @param {object} options
+ * @param {any} options.title
+ * @param {string} [options.vhost]
+ * @param {string} [options.owner]
+ * @param {any} [options.consequence]
+ * @param {any[]} [options.sideEffects]
+ * @param {any} [options.fields]
+ * @param {string} options.action
+ * @param {boolean} [options.isDangerous]
+ * @param {(values: any, form: any, progress: (text: string) => boolean) => Promise<string | null | void>} options.run
  */
 export function ask({
   title,
@@ -163,7 +174,7 @@ export function notifyFailure({ message }) {
 
 /** Keeps errors and interrupted actions visible across reloads, including the one when a session ends. */
 export function keepFailures() {
-  for (const message of JSON.parse(sessionStorage.getItem(FAILURES_KEY)) ?? []) notifyFailure({ message });
+  for (const message of JSON.parse(sessionStorage.getItem(FAILURES_KEY) ?? '[]')) notifyFailure({ message });
   addEventListener('pagehide', () => {
     const failures = [...document.querySelectorAll('.note:not(.success) > span')].map((note) => note.textContent);
     for (const form of unfinished)
@@ -174,11 +185,11 @@ export function keepFailures() {
 
 /** Removes all notifications, so that the next user of this tab doesn't see them. */
 export function clearNotes() {
-  document.getElementById('notes').replaceChildren();
+  document.getElementById('notes')?.replaceChildren();
 }
 
-function addNote(text, control = undefined) {
+function addNote(text, control) {
   const note = element('div', { class: 'note' }, element('span', {}, text), control);
-  document.getElementById('notes').append(note);
+  document.getElementById('notes')?.append(note);
   return note;
 }

@@ -1,7 +1,7 @@
 // DOM creation and patching. To prevent XSS, text only ever becomes text nodes and attributes, never HTML.
 
 const SVG = new Set(['svg', 'path', 'line', 'g', 'text', 'circle', 'rect', 'title']);
-const HANDLERS = ['onclick', 'oninput', 'onsubmit', 'onchange', 'ontoggle', 'onpointermove', 'onpointerleave'];
+const HANDLERS = ['onclick', 'oninput', 'onsubmit', 'onchange', 'ontoggle'];
 
 /** Creates an element with attributes, handlers (`onclick`) and children. Null, undefined and false are left out. */
 export function element(name, attributes = {}, ...children) {
@@ -28,6 +28,8 @@ export function update(old, next) {
     if (old.data !== next.data) old.data = next.data;
     return undefined;
   }
+  // A custom element that draws its own content, such as a chart, updates itself.
+  if (old.patch) return old.patch(next);
   // Once edited, a control ignores its `value` attribute, so the property has to be set separately.
   const { value } = next;
   updateAttributes(old, next);

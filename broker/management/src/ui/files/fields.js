@@ -9,11 +9,14 @@ export const VERBATIM = { autocapitalize: 'none', autocomplete: 'off', spellchec
 /** Maximum number of autocomplete suggestions. */
 const SUGGESTIONS = 20;
 
+/** @type {Record<string, any>} */
+const NO_OPTIONS = {};
+
 function field(label, control, help) {
   return element('label', {}, label, control, help && element('small', {}, help));
 }
 
-export function textField(label, name, { help, ...attributes } = {}) {
+export function textField(label, name, { help, ...attributes } = NO_OPTIONS) {
   return field(label, element('input', { name, ...VERBATIM, ...attributes }), help);
 }
 
@@ -25,12 +28,12 @@ export function numberField(label, name, attributes = {}) {
   return textField(label, name, { type: 'number', min: 0, ...attributes });
 }
 
-export function textArea(label, name, { help, value, ...attributes } = {}) {
+export function textArea(label, name, { help, value, ...attributes } = NO_OPTIONS) {
   return field(label, element('textarea', { name, rows: 5, ...VERBATIM, ...attributes }, value), help);
 }
 
 /** A checkbox. The form data includes `name` only if it is checked. */
-export function checkbox(label, name, { help, ...attributes } = {}) {
+export function checkbox(label, name, { help, ...attributes } = NO_OPTIONS) {
   return element(
     'label',
     { class: 'check' },
@@ -40,7 +43,7 @@ export function checkbox(label, name, { help, ...attributes } = {}) {
   );
 }
 
-export function selectField(label, name, choices, { help, value, ...attributes } = {}) {
+export function selectField(label, name, choices, { help, value, ...attributes } = NO_OPTIONS) {
   return field(label, element('select', { name, ...attributes }, options(choices, value)), help);
 }
 
@@ -59,7 +62,13 @@ export function vhostField({ vhost, vhosts }) {
   return selectField('Virtual host', 'vhost', choices, { value: vhost, required: true });
 }
 
-/** An autocompleting field for an existing object's name. `kind` is `queue`, `exchange` or `user` (no `vhost`). */
+/**
+ * An autocompleting field for an existing object's name.
+ *
+ * @param {string} label
+ * @param {string} name
+ * @param {{ kind: string, vhost?: string }} scope `kind` is `queue`, `exchange` or `user` (no `vhost`).
+ */
 export function objectField(label, name, { kind, vhost }) {
   const list = element('datalist', { id: `${name}-suggestions` });
   const suggest = async (typed) => {

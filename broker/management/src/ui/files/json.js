@@ -4,7 +4,7 @@
 export const isExact = 'rawJSON' in JSON;
 
 export function parse(text) {
-  return JSON.parse(text, (_, value, { source }) => {
+  return JSON.parse(text, (_, value, { source = '' }) => {
     const isRounded = typeof value === 'number' && !Number.isSafeInteger(value) && /^-?\d+$/.test(source);
     return isRounded ? BigInt(source) : value;
   });
@@ -12,7 +12,7 @@ export function parse(text) {
 
 /** Parses user input for `stringify`. Numbers keep their source text, so that `1.0` doesn't become an integer. */
 export function parseInput(text) {
-  return JSON.parse(text, (_, value, { source }) => (typeof value === 'number' ? JSON.rawJSON(source) : value));
+  return JSON.parse(text, (_, value, { source = '' }) => (typeof value === 'number' ? JSON.rawJSON(source) : value));
 }
 
 export function stringify(object) {

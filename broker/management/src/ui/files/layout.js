@@ -34,6 +34,30 @@ export function actions(...buttons) {
   return element('div', { class: 'actions' }, buttons);
 }
 
+/**
+ * The actions in a view's heading: buttons for the `common` ones, and a menu for the `rare` and dangerous ones. Use at
+ * most one per view.
+ */
+export function actionBar(common, rare) {
+  const items = rare.flat().filter(Boolean);
+  for (const item of items) {
+    const run = item.onclick;
+    item.onclick = ({ currentTarget }) => {
+      // Closing the menu first moves the focus to its button, which is where a dialog then returns it.
+      currentTarget.closest('[popover]').hidePopover();
+      run();
+    };
+  }
+  // The common actions have their own parent, so that an open menu stays in place when a refresh adds one.
+  return actions(
+    actions(common),
+    items.length > 0 && [
+      button('More', null, { class: 'more', popovertarget: 'menu' }),
+      element('div', { id: 'menu', popover: true, role: 'group', 'aria-label': 'More actions' }, items),
+    ],
+  );
+}
+
 /** The heading of a view with its controls. */
 export function heading(title, ...controls) {
   return element('div', { class: 'bar' }, element('h1', {}, title), controls);
@@ -55,6 +79,9 @@ export function empty(text) {
 
 /**
  * Placeholder for an empty list. It mentions active filters, so that nobody concludes the broker has no such objects.
+ *
+ * @param {string} plural
+ * @param {{ query: Record<string, string>, vhost?: string }} place
  */
 export function noneFound(plural, { query, vhost }, advice = '') {
   const where = vhost === undefined ? '' : ` in the virtual host ${vhost}`;
@@ -109,7 +136,11 @@ export function marked(severity, ...content) {
   return element('div', { class: 'diagnosed' }, marker(severity), element('div', {}, content));
 }
 
-/** A status box with an explanation and a suggested fix. */
+/**
+ * A status box with an explanation and a suggested fix.
+ *
+ * @param {{ severity: string, explanation: any, remedy?: any }} status
+ */
 export function diagnosis({ severity, explanation, remedy }) {
   return element(
     'div',
@@ -186,12 +217,12 @@ export function searchField({ query, go }) {
 }
 
 /** Converts a view's `query` to the API's pagination and filter parameters. */
-export function pageQuery({ name, regex, page = 1 }) {
+export function pageQuery({ name = '', regex = '', page = 1 }) {
   return { name, use_regex: regex, page, page_size: PAGE_SIZE };
 }
 
 /** Filters and paginates a list client-side, in the API's page format. `nameOf` returns the text to filter on. */
-export function pageOf(all, query, nameOf = ({ name }) => name) {
+export function pageOf(all, query, nameOf = (item) => item.name) {
   const matches = nameFilter(query);
   const found = all.filter((item) => matches(nameOf(item)));
   const pages = Math.ceil(found.length / PAGE_SIZE);

@@ -119,7 +119,8 @@ function showProblem(text) {
     showInstead(text);
     return;
   }
-  document.getElementById('problem').textContent = `${text} The data below is from ${shown.time.toLocaleTimeString()}.`;
+  const banner = document.getElementById('problem');
+  banner?.replaceChildren(`${text} The data below is from ${shown.time.toLocaleTimeString()}.`);
 }
 
 function showInstead(text) {

@@ -1,7 +1,4 @@
 // Routing and navigation links.
-//
-// A view has a `title`, `load(place, signal)` to fetch its data, and `render(data, place)` to build its elements.
-// `needs` is the user tag that it requires. See `place` in main.js for that argument.
 
 import { element } from './elements.js';
 import { backup } from './views/backup.js';
@@ -20,7 +17,19 @@ import { shovels } from './views/shovels.js';
 import { user, users } from './views/users.js';
 import { vhost, vhosts } from './views/vhosts.js';
 
-/** `name` is the first path segment. `one` is the detail view, used when `segments` more segments follow. */
+/**
+ * @typedef {object} View A page of the UI. See `place` in main.js for that argument.
+ * @property {string} title
+ * @property {string} [needs] The user tag that the view requires.
+ * @property {(place: any, signal: AbortSignal) => any} load Fetches the view's data.
+ * @property {(data: any, place: any) => any} render Builds the view's elements.
+ */
+
+/**
+ * `name` is the first path segment. `one` is the detail view, used when `segments` more segments follow.
+ *
+ * @type {{ name: string, list: View, one?: View, segments?: number, group?: string }[]}
+ */
 const ROUTES = [
   { name: '', list: overview },
   { name: 'queues', list: queues, one: queue, segments: 2 },
@@ -44,11 +53,11 @@ function routeOf(place) {
 
 export function viewOf(place) {
   const { list, one, segments } = routeOf(place);
-  return place.names.length === segments ? one : list;
+  return one && place.names.length === segments ? one : list;
 }
 
-export function mayOpen({ needs }, place) {
-  return !needs || place.user.has(needs);
+export function mayOpen(view, place) {
+  return !view.needs || place.user.has(view.needs);
 }
 
 /** The main navigation, with one link per view or group of views. */

@@ -48,18 +48,19 @@ export async function beginLogin({ issuer, client_id: client, scope }, issuers) 
 
 /** Completes the login if the issuer has just redirected back. Returns the access token, or null otherwise. */
 export async function completeLogin() {
-  const begun = JSON.parse(sessionStorage.getItem(KEY));
+  const begun = JSON.parse(sessionStorage.getItem(KEY) ?? 'null');
   const answer = new URLSearchParams(location.search);
   if (!begun || !answer.has('state')) return null;
   sessionStorage.removeItem(KEY);
   history.replaceState(null, '', here() + begun.view);
   if (answer.get('state') !== begun.state) throw new Error('This login was not started from this page. Try again.');
   checkIssuer(answer.get('iss'), begun);
-  if (!answer.has('code'))
+  const code = answer.get('code');
+  if (code === null)
     throw new Error(answer.get('error_description') ?? `The issuer returned an error: ${answer.get('error')}`);
   const form = {
     grant_type: 'authorization_code',
-    code: answer.get('code'),
+    code,
     redirect_uri: here(),
     client_id: begun.client,
     code_verifier: begun.verifier,

@@ -69,7 +69,7 @@ async function loadRestore(signal) {
     remember(report);
     return report;
   }
-  const last = JSON.parse(localStorage.getItem(INCOMPLETE_KEY));
+  const last = JSON.parse(localStorage.getItem(INCOMPLETE_KEY) ?? 'null');
   return last && { ...last, state: 'unknown', queues: [], lost: [], omitted_bindings: [] };
 }
 

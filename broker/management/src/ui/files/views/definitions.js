@@ -35,7 +35,7 @@ export const definitions = {
   ],
 };
 
-function scopeField({ vhost, vhosts }, help = undefined) {
+function scopeField({ vhost, vhosts }, help) {
   return selectField('Virtual host', 'vhost', [['', 'The whole broker'], ...vhosts.map(({ name }) => name)], {
     value: vhost,
     help,

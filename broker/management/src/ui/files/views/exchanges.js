@@ -7,7 +7,7 @@ import { ask } from '../dialog.js';
 import { checkbox, nameField, row, selectField, vhostField } from '../fields.js';
 import { counted, rate } from '../format.js';
 import {
-  actions,
+  actionBar,
   button,
   dangerButton,
   heading,
@@ -88,10 +88,12 @@ export const exchange = {
   render: ({ end, details, policy, outbound, inbound, owner, ownerOfBinding }, place) => [
     heading(
       qualified(details.name || 'Default exchange', end.vhost),
-      actions(
-        !details.internal && button('Publish', () => publish({ vhost: end.vhost, exchange: end.name })),
-        !end.name.startsWith('amq.') &&
-          dangerButton('Delete', () => remove(details, outbound.total_count + inbound.total_count, owner)),
+      actionBar(
+        [!details.internal && button('Publish', () => publish({ vhost: end.vhost, exchange: end.name }))],
+        [
+          !end.name.startsWith('amq.') &&
+            dangerButton('Delete exchange', () => remove(details, outbound.total_count + inbound.total_count, owner)),
+        ],
       ),
     ),
     ownerNote(owner),

@@ -43,7 +43,11 @@ const PHASES = {
   aborted: { step: 'abort', next: ['Finish'] },
 };
 
-/** The last `plan` and its `source`. The source includes a password, so this is cleared on leaving the view. */
+/**
+ * The last plan and its source. The source includes a password, so this is cleared on leaving the view.
+ *
+ * @type {{ source: any, plan: any } | null}
+ */
 let planned = null;
 addEventListener('hashchange', () => {
   planned = null;

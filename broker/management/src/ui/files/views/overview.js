@@ -1,7 +1,7 @@
 // The overview page: anything that needs attention, and the node's message rates.
 
 import { get } from '../api.js';
-import { historyCharts } from '../chart.js';
+import { historySection } from '../chart.js';
 import { element } from '../elements.js';
 import { bytes, count, counted, rate } from '../format.js';
 import { actions, hint, qualified, section, tiles } from '../layout.js';
@@ -16,14 +16,18 @@ const SHOWN = 6;
 /** Number of samples in the charts, covering one hour. */
 const SAMPLES = 720;
 
-/** Chart samples by series name, oldest first. Each refresh appends the new ones. */
+/**
+ * Chart samples by series name, oldest first. Each refresh appends the new ones.
+ *
+ * @type {Record<string, any[]>}
+ */
 let history = { at: [] };
 
 export const overview = {
   title: 'Overview',
   async load({ user, vhost, vhosts, alarms }, signal) {
     const isMonitor = user.has('monitoring');
-    const [totals, queues, scaled, problems, nodes] = await Promise.all([
+    const [totals, queues, scaled, nodeProblems, nodes] = await Promise.all([
       get('overview', {}, signal),
       loadQueues({ vhost, page_size: SHOWN }, signal),
       loadScaling(vhost, signal),
@@ -31,7 +35,8 @@ export const overview = {
       isMonitor ? get('nodes', {}, signal) : [],
       isMonitor && readHistory(signal),
     ]);
-    problems.push(...vhosts.filter(({ name }) => !vhost || name === vhost).flatMap(vhostProblems));
+    const shownVhosts = vhosts.filter(({ name }) => !vhost || name === vhost);
+    const problems = [...nodeProblems, ...shownVhosts.flatMap(vhostProblems)];
     return { totals, queues, scaled, problems, node: nodes[0], alarms: await loadAlarms(alarms, nodes, signal) };
   },
   render: ({ totals, queues, scaled, problems, node, alarms }, place) => [
@@ -48,7 +53,8 @@ export const overview = {
         )
       : place.vhosts.length > 0 && actions(addQueueButton(place)),
     scaling(scaled),
-    section(node ? 'The whole broker' : 'All your virtual hosts', statistics(totals, node), historyCharts(history)),
+    section(node ? 'Broker totals' : 'Totals for your virtual hosts', statistics(totals, node)),
+    historySection(history, place),
     hint(`${totals.product_name} ${totals.product_version} on ${totals.node}`),
   ],
 };

@@ -116,7 +116,7 @@ function policyRow(policy, { user }) {
   ];
 }
 
-function ruleFields(kind, { pattern, priority = 0, definition, 'apply-to': target = 'queues' } = {}) {
+function ruleFields(kind, { pattern = '', priority = 0, definition = {}, 'apply-to': target = 'queues' } = {}) {
   return [
     textField('Pattern', 'pattern', {
       value: pattern,

@@ -17,7 +17,11 @@ const TEXT_PROPERTIES = [
 ];
 const NUMBER_PROPERTIES = ['delivery_mode', 'priority', 'timestamp'];
 
-/** Publishes to an `exchange`, or to a `queue` through the default exchange. */
+/**
+ * Publishes to an `exchange`, or to a `queue` through the default exchange.
+ *
+ * @param {{ vhost: string, exchange?: string, queue?: string }} target
+ */
 export function publish({ vhost, exchange = 'amq.default', queue }) {
   ask({
     title: `Publish to ${queue ?? exchange}`,

@@ -2,20 +2,21 @@
 
 import { get, path } from '../api.js';
 import { argumentList } from '../arguments.js';
-import { historyCharts } from '../chart.js';
+import { historySection } from '../chart.js';
 import { findDeadLetterRisk } from '../dead_letter_route.js';
 import { loadOwners, ownerNote } from '../declared.js';
+import { element } from '../elements.js';
 import { bytes, count, duration, rate } from '../format.js';
 import { diagnosis, heading, hint, pairs, qualified, section, tiles } from '../layout.js';
 import { inboundSection, loadInbound } from './bindings.js';
 import { consumerSection } from './clients.js';
-import { messageSection } from './messages.js';
+import { loadMessages, messageSection } from './messages.js';
 import { queueActions } from './queue_actions.js';
-import { loadScaling, scaling } from './scaling.js';
+import { loadScaling, scaling, scalingChart } from './scaling.js';
 
 export const queue = {
   title: 'Queue',
-  async load({ names: [vhost, name], query }, signal) {
+  async load({ names: [vhost, name], query, go }, signal) {
     const end = { kind: 'queue', vhost, name };
     const target = path('queues', vhost, name);
     const [details, history, bindings, scaled, ownerOf, ownerOfBinding] = await Promise.all([
@@ -41,29 +42,49 @@ export const queue = {
       bindings,
       scaled,
       ownerOfBinding,
+      workbench: await loadMessages({ ...details, target }, { query, go }, signal),
     };
   },
-  render: ({ end, details, risk, history, bindings, scaled, ownerOfBinding }, place) => [
-    heading(qualified(end.name, end.vhost), queueActions(details, place)),
-    ownerNote(details.owner),
-    details.diagnosis && diagnosis(details.diagnosis),
-    risk &&
-      diagnosis({
-        severity: 'warning',
-        explanation: risk,
-        remedy: 'Declare the exchange or queue, add a binding, or correct the name.',
-      }),
-    statistics(details),
-    historyCharts(history) ?? hint('Charts appear a few seconds after this queue becomes active.'),
-    consumerSection(details, 'Client', place),
-    scaling(scaled.filter((consumer) => consumer.queue === end.name)),
-    details.exclusive
-      ? hint('This queue is exclusive. Only the connection that declared it can read, bind, purge or delete it.')
-      : messageSection(details, place),
-    !details.delayed_exchange && inboundSection(end, bindings, ownerOfBinding, place),
-    settings(details),
-  ],
+  render({ end, details, risk, history, bindings, scaled, ownerOfBinding, workbench }, place) {
+    const { isDeadLetterQueue } = workbench.list;
+    const summary = [
+      heading(qualified(end.name, end.vhost), queueActions(details, place)),
+      ownerNote(details.owner),
+      details.diagnosis && diagnosis(details.diagnosis),
+      risk &&
+        diagnosis({
+          severity: 'warning',
+          explanation: risk,
+          remedy: 'Declare the exchange or queue, add a binding, or correct the name.',
+        }),
+    ];
+    const activity = [
+      statistics(details),
+      charts(
+        history,
+        scaled.filter((consumer) => consumer.queue === end.name),
+        place,
+      ),
+      consumerSection(details, 'Client', place),
+    ];
+    return [
+      // Parts come and go above the messages. Grouping them keeps the messages in place, and the focus with them.
+      element('div', { class: 'contents' }, summary, !isDeadLetterQueue && activity),
+      details.exclusive
+        ? hint('This queue is exclusive. Only the connection that declared it can read, bind, purge or delete it.')
+        : messageSection(workbench),
+      isDeadLetterQueue && activity,
+      !details.delayed_exchange && inboundSection(end, bindings, ownerOfBinding, place),
+      settings(details),
+    ];
+  },
 };
+
+/** `scaled` lists the queue's autoscaled consumers. Until there is a chart to show them in, they get a table. */
+function charts(history, scaled, place) {
+  if (history.at.length) return historySection(history, place, scalingChart(scaled, history, place));
+  return [hint('Charts appear a few seconds after this queue becomes active.'), scaling(scaled)];
+}
 
 function statistics(details) {
   const stats = details.message_stats ?? {};

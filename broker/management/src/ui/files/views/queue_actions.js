@@ -4,36 +4,44 @@ import { find, get, path, send } from '../api.js';
 import { ask, explain, PartialFailure, requireConsent } from '../dialog.js';
 import { numberField, objectField, selectField } from '../fields.js';
 import { counted } from '../format.js';
-import { actions, button, dangerButton, open } from '../layout.js';
+import { actionBar, button, dangerButton, open } from '../layout.js';
 import { END_OF_BINDING } from './bindings.js';
+import { risksOfLoss } from './message_actions.js';
 import { publish } from './publish.js';
 
 /** Number of messages to move or remove per request. */
 const BATCH = 200;
 
 /** Buttons for the actions that the queue and the user's tags allow. `queue.target` is the queue's API path. */
-export function queueActions(queue, { user }) {
+export function queueActions(queue, { user, query }) {
   const opens =
     (dialog, ...more) =>
     () =>
       ask({ vhost: queue.vhost, ...dialog(queue, ...more) });
-  const purgeButton = dangerButton('Purge', opens(purge));
+  const purgeButton = dangerButton('Purge messages', opens(purge));
   const publishButton = button('Publish', () => publish({ vhost: queue.vhost, queue: queue.name }));
   // A delayed exchange's internal queue can only be purged.
-  if (queue.delayed_exchange) return actions(purgeButton);
-  if (queue.exclusive) return actions(publishButton);
-  return actions(
-    queue.diagnosis?.condition === 'dead_letters' && [
-      button('Replay first', opens(replay, 1)),
-      button('Replay all', opens(replay, queue.messages_ready), { class: 'primary' }),
+  if (queue.delayed_exchange) return actionBar([], [purgeButton]);
+  if (queue.exclusive) return actionBar([publishButton], []);
+  // These actions take messages from the head of the queue. Next to search results, they would seem to take the matches.
+  const isFiltered = Boolean(query.search || query.reason || query.source);
+  const hasDeadLetters = queue.diagnosis?.condition === 'dead_letters' && !isFiltered;
+  const isPaused = queue.state === 'paused';
+  const mayPause = user.has('policymaker');
+  const mayRemove = queue.type !== 'stream' && !isPaused && !isFiltered;
+  return actionBar(
+    [
+      hasDeadLetters && button('Replay all', opens(replay, queue.messages_ready), { class: 'primary' }),
+      mayPause && isPaused && button('Resume', opens(resume), { class: 'primary' }),
+      publishButton,
     ],
-    publishButton,
-    user.has('policymaker') &&
-      (queue.state === 'paused' ? button('Resume', opens(resume)) : button('Pause', opens(pause))),
-    queue.type !== 'stream' &&
-      queue.state !== 'paused' && [button('Move', opens(move)), dangerButton('Discard', opens(discard))],
-    purgeButton,
-    dangerButton('Delete', opens(remove)),
+    [
+      hasDeadLetters && button('Replay first', opens(replay, 1)),
+      mayPause && !isPaused && button('Pause deliveries', opens(pause)),
+      mayRemove && [button('Move messages', opens(move)), dangerButton('Discard messages', opens(discard))],
+      purgeButton,
+      dangerButton('Delete queue', opens(remove)),
+    ],
   );
 }
 
@@ -99,17 +107,6 @@ function move({ vhost, name, target, messages_ready: ready }) {
       );
     },
   };
-}
-
-/** Returns the ways in which a queue can lose unconsumed messages. */
-function risksOfLoss(queue) {
-  const has = (key) => `x-${key}` in queue.arguments || key in queue.effective_policy_definition;
-  return [
-    has('expires') && 'expires when unused, losing its messages',
-    (has('message-ttl') || has('max-age')) && 'keeps messages only for a limited time',
-    queue.auto_delete && 'is deleted along with its messages when the last consumer unsubscribes',
-    !queue.durable && 'loses its messages when the broker restarts',
-  ].filter(Boolean);
 }
 
 function discard({ name, target, consumers }) {

@@ -6,7 +6,7 @@ import { owner, ownerTag } from '../declared.js';
 import { ask } from '../dialog.js';
 import { element } from '../elements.js';
 import { checkbox, nameField, options, row, selectField, vhostField } from '../fields.js';
-import { count, rate } from '../format.js';
+import { count, duration, rate } from '../format.js';
 import {
   button,
   exactText,
@@ -20,6 +20,7 @@ import {
   pager,
   searchField,
 } from '../layout.js';
+import { queueBadges } from './queue_badges.js';
 
 const COLUMNS = [
   'name',
@@ -27,6 +28,9 @@ const COLUMNS = [
   'type',
   'state',
   'policy',
+  'arguments',
+  'effective_policy_definition',
+  'oldest_message_age_seconds',
   'diagnosis',
   'declared',
   'consumers',
@@ -36,10 +40,19 @@ const COLUMNS = [
   'message_stats.ack_details.rate',
 ].join();
 
-/** The numeric columns, as [label, sort key, formatter]. */
+/**
+ * The numeric columns, as [label, sort key, formatter].
+ *
+ * @type {[string, string, (queue: any) => string][]}
+ */
 const NUMBERS = [
   ['Ready', 'messages_ready', (queue) => count(queue.messages_ready)],
   ['Unacknowledged', 'messages_unacknowledged', (queue) => count(queue.messages_unacknowledged)],
+  [
+    'Oldest',
+    'oldest_message_age_seconds',
+    ({ oldest_message_age_seconds: age }) => (typeof age === 'number' ? duration(age) : '–'),
+  ],
   ['Published/s', 'publish', (queue) => rate(queue.message_stats?.publish_details?.rate)],
   ['Acknowledged/s', 'ack', (queue) => rate(queue.message_stats?.ack_details?.rate)],
   ['Consumers', 'consumers', (queue) => count(queue.consumers)],
@@ -84,7 +97,7 @@ function typeFilter({ query, go }) {
 }
 
 /** A table of queues. If `place` is given, clicking a column header sorts by it. */
-export function queueTable(items, place = undefined) {
+export function queueTable(items, place) {
   return element(
     'table',
     { class: 'queues' },
@@ -130,12 +143,13 @@ function queueRow(queue) {
         objectLink('queue', queue),
         queue.state === 'paused' && element('span', { class: 'tag' }, 'paused'),
         ownerTag(queue.owner),
+        queueBadges(queue),
         severity !== 'fine' && element('p', { class: 'explanation' }, explanation),
       ),
     ),
     element('td', { class: 'type' }, queue.type, queue.policy && hint('Policy ', exactText(queue.policy))),
     NUMBERS.map(([, field, text]) =>
-      element('td', { class: `number ${field}${text(queue) === '0' ? ' zero' : ''}` }, text(queue)),
+      element('td', { class: `number ${field}${['0', '–'].includes(text(queue)) ? ' zero' : ''}` }, text(queue)),
     ),
   );
 }

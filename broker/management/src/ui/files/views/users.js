@@ -6,7 +6,7 @@ import { ask } from '../dialog.js';
 import { element } from '../elements.js';
 import { checkbox, nameField, row, splitList, textField } from '../fields.js';
 import {
-  actions,
+  actionBar,
   button,
   dangerButton,
   exactText,
@@ -74,10 +74,9 @@ export const user = {
   render: ({ details, permissions }, place) => [
     heading(
       ['User ', exactText(details.name)],
-      actions(
-        button('Change password', () => changePassword(details)),
-        button('Change tags', () => changeTags(details)),
-        dangerButton('Delete', () => remove(details)),
+      actionBar(
+        [button('Change password', () => changePassword(details)), button('Change tags', () => changeTags(details))],
+        [dangerButton('Delete user', () => remove(details))],
       ),
     ),
     ownerNote(details.owner),

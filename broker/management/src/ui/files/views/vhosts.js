@@ -6,7 +6,7 @@ import { ask } from '../dialog.js';
 import { nameField, selectField, splitList, textArea, textField } from '../fields.js';
 import { count, counted, rate } from '../format.js';
 import {
-  actions,
+  actionBar,
   button,
   dangerButton,
   exactText,
@@ -71,10 +71,12 @@ export const vhost = {
     heading(
       ['Virtual host ', exactText(details.name)],
       place.user.has('administrator') &&
-        actions(
-          button('Edit', () => edit(details)),
-          button(details.protected_from_deletion ? 'Remove protection' : 'Protect', () => toggleProtection(details)),
-          !details.protected_from_deletion && dangerButton('Delete', () => remove(details)),
+        actionBar(
+          [button('Edit', () => edit(details))],
+          [
+            button(details.protected_from_deletion ? 'Remove protection' : 'Protect', () => toggleProtection(details)),
+            !details.protected_from_deletion && dangerButton('Delete virtual host', () => remove(details)),
+          ],
         ),
     ),
     ownerNote(details.owner),
@@ -96,6 +98,7 @@ function problemCount(item) {
   return length > 0 && marked('critical', counted(length, 'health issue'));
 }
 
+/** @param {Record<string, any>} [vhost] */
 function settingFields({ description, tags = [], default_queue_type: type } = {}) {
   return [
     textArea('Description', 'description', { value: description, rows: 2 }),
