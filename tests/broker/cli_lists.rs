@@ -30,17 +30,25 @@ fn queues_connections_and_consumers_are_listed_without_credentials() -> Result<(
 
     let queues = list(&["queues"])?;
     let rows: Vec<_> = queues.lines().map(words).collect();
-    let header = "vhost name type state messages_ready messages_unacknowledged messages consumers";
+    let header = "VHOST NAME TYPE STATE READY UNACKED MESSAGES CONSUMERS IN/S OUT/S OLDEST";
     ensure!(rows[0] == words(header), "{queues}");
     ensure!(
-        rows[1] == words("/ bills classic running 0 0 0 1")
-            && rows[2] == words("/ orders classic running 1 0 1 0"),
+        rows[1] == words("/ bills classic running 0 0 0 1 0.0 0.0 -")
+            && rows[2][..8] == words("/ orders classic running 1 0 1 0"),
         "{queues}"
     );
     let chosen = list(&["queues", "name", "messages", "--vhost", "/"])?;
     ensure!(
-        chosen == "name    messages\nbills   0\norders  1\n",
+        chosen == "NAME    MESSAGES\nbills   0\norders  1\n",
         "{chosen}"
+    );
+    assert_eq!(
+        list(&["queues", "name", "--sort", "ready"])?,
+        "NAME    READY\norders  1\nbills   0\n"
+    );
+    assert_eq!(
+        list(&["queues", "name", "--sort", "name", "--reverse"])?,
+        "NAME\norders\nbills\n"
     );
     let json: Value = serde_json::from_str(&list(&["queues", "--json"])?)?;
     ensure!(
@@ -80,12 +88,23 @@ fn wrong_arguments_of_lists_are_explained() -> Result<()> {
 
     let result = queues(&["nme", "messages"])?;
     ensure!(
-        result.output == "nme  messages\n-    0\n",
+        result.output == "NME  MESSAGES\n-    0\n",
         "{}",
         result.output
     );
     let hint = "hint: no object has the field 'nme'; use --json to see all fields\n";
     ensure!(result.errors == hint, "{}", result.errors);
+    for (argument, hint) in [
+        ("orders", "`warren describe queue orders`"),
+        ("--sort=redy", "no column 'redy'"),
+    ] {
+        let result = queues(&[argument])?;
+        ensure!(
+            result.code == Some(2) && result.output.is_empty() && result.errors.contains(hint),
+            "{}",
+            result.errors
+        );
+    }
     let result = queues(&["--vhost", "none"])?;
     ensure!(result.code == Some(3), "{:?}", result.code);
     ensure!(

@@ -79,7 +79,7 @@ fn messages_are_published_read_and_replayed() -> Result<()> {
         .split_whitespace()
         .collect();
     ensure!(
-        row == ["0", "-", "orders", "false", "5", "string", "hello"],
+        row == ["0", "-", "orders", "false", "5", "B", "hello"],
         "{messages}"
     );
     let messages = orders.output_of(&["peek", "orders", "--json"])?;

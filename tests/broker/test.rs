@@ -4,6 +4,7 @@ mod audit;
 mod backlogs;
 mod backpressure;
 mod cli;
+mod cli_everyday;
 mod cli_files;
 mod cli_lists;
 mod cli_messages;

@@ -70,6 +70,15 @@ impl CommandError {
         self.what == UNKNOWN_OUTCOME
     }
 
+    /// Returns whether the same request may succeed later, as after a restart or a failover.
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(self.code, 1 | NOT_REACHABLE | TIMEOUT)
+    }
+
+    pub(crate) fn reason(&self) -> &str {
+        &self.why
+    }
+
     /// Replaces the "cannot …" part, for when the failed request was only one step of the command.
     pub(crate) fn with_failure(self, what: &str) -> Self {
         Self {

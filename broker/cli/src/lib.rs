@@ -14,16 +14,20 @@
 //! | `rabbitmq`, `kubectl` | `rabbitmqctl`, `rabbitmqadmin` and RabbitMQ's other tools; the kubectl plugin |
 //! | `commands` | the `warren` commands, one file per subject |
 //! | `management_client`, `manual` | the HTTP client and authentication; shell completions and the man page |
-//! | `data_directory`, `output`, `stdout`, `stderr` | locating the data directory; tables and JSON; standard output and error |
+//! | `data_directory`, `output`, `stdout`, `stderr` | locating the data directory; JSON, numbers and escaping; standard output and error |
+//! | `table`, `progress`, `live` | tables; progress bars; the refreshing screen of `top` and `--watch` |
 //! | `error` | errors and exit codes |
 
 pub mod commands;
 pub mod data_directory;
 pub mod error;
 pub mod kubectl;
+mod live;
 pub mod management_client;
 pub mod manual;
 pub mod output;
+pub mod progress;
 pub mod rabbitmq;
 pub mod stderr;
 pub mod stdout;
+pub mod table;

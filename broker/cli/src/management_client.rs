@@ -1,5 +1,6 @@
 //! A blocking client for the management API. It finds the node, authenticates, and turns failures into errors with a hint.
 
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -8,12 +9,14 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use clap::Args;
-use http_body_util::Full;
+use http_body_util::{BodyExt, Full};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio::runtime::Runtime;
+use tokio::time::timeout;
 use warren_config::Config;
 use warren_contract::local_access::{LOCAL_TOKEN_HEADER, LocalAccess};
 use warren_platform::https_client::{Authorities, HttpsClient, HttpsError, PlainHttp, UrlError};
@@ -84,6 +87,9 @@ pub struct ManagementClient {
 /// The user tags that permit most requests.
 pub(crate) const MANAGEMENT: &str = "management, monitoring or administrator";
 
+/// The user tags that permit changing policies.
+pub(crate) const POLICYMAKER: &str = "policymaker or administrator";
+
 /// The user tag that permits all requests.
 pub(crate) const ADMINISTRATOR: &str = "administrator";
 
@@ -149,7 +155,11 @@ impl<'a> Call<'a> {
         &self,
         response: &Response<Bytes>,
     ) -> Result<T, CommandError> {
-        serde_json::from_slice(response.body()).map_err(|error| {
+        self.decode_bytes(response.body())
+    }
+
+    fn decode_bytes<T: DeserializeOwned>(&self, json: &[u8]) -> Result<T, CommandError> {
+        serde_json::from_slice(json).map_err(|error| {
             let reason = format!("unexpected response: {error}");
             self.error(1, reason, "check that --url points to the management API")
         })
@@ -289,6 +299,52 @@ impl ManagementClient {
         Ok(self.send_with_current_token(call)?.1)
     }
 
+    /// Passes each line of a JSON stream to `handle`, until that breaks or the stream ends. The timeout applies to each read.
+    pub(crate) fn stream<T: DeserializeOwned, B>(
+        &self,
+        call: &Call<'_>,
+        mut handle: impl FnMut(T) -> ControlFlow<B>,
+    ) -> Result<ControlFlow<B>, CommandError> {
+        let server = self.server(call)?;
+        let request = server.request(call)?;
+        let client = self.https_client(&server, call)?;
+        let url = server.url_of(call)?;
+        let explain = |error| self.explain(&server, call, error);
+        let timed_out = |_| explain(HttpsError::Timeout(client.timeout));
+        runtime(call)?.block_on(async {
+            let response = client.open_stream(&url, request).await.map_err(explain)?;
+            if !response.status().is_success() {
+                let response = timeout(client.timeout, client.read_body(response)).await;
+                let response = response.map_err(timed_out)?.map_err(explain)?;
+                return Err(server.refusal(call, &response));
+            }
+            let mut body = response.into_body();
+            let mut line = Vec::new();
+            while let Some(frame) = timeout(client.timeout, body.frame())
+                .await
+                .map_err(timed_out)?
+            {
+                let frame = frame.map_err(|error| explain(error.into()))?;
+                let data = frame.into_data().unwrap_or_default();
+                for part in data.split_inclusive(|byte| *byte == b'\n') {
+                    line.extend_from_slice(part);
+                    if line.len() > RESPONSE_BYTES {
+                        return Err(explain(HttpsError::Body(RESPONSE_BYTES)));
+                    }
+                    if !line.ends_with(b"\n") {
+                        continue;
+                    }
+                    let flow = handle(call.decode_bytes(&line)?);
+                    if flow.is_break() {
+                        return Ok(flow);
+                    }
+                    line.clear();
+                }
+            }
+            Ok(ControlFlow::Continue(()))
+        })
+    }
+
     /// Retries once if the local token has changed. A request sent while the node is starting carries the previous process's token.
     fn send_with_current_token(
         &self,
@@ -377,27 +433,10 @@ impl ManagementClient {
     }
 
     fn send_to(&self, server: &Server, call: &Call<'_>) -> Result<Response<Bytes>, CommandError> {
-        call.check_names()?;
+        let request = server.request(call)?;
         let client = self.https_client(server, call)?;
-        let mut request = Request::builder()
-            .method(call.method.clone())
-            .header(CONTENT_TYPE, "application/json")
-            .header(AUTHORIZATION, &server.authorization);
-        if let Some(token) = &server.local_token {
-            request = request.header(LOCAL_TOKEN_HEADER, token);
-        }
-        if !call.reason.is_empty() {
-            request = request.header("x-reason", call.reason.as_bytes());
-        }
-        let request = request
-            .body(Full::new(call.body.clone()))
-            .map_err(|error| url_error(call, &error.to_string()))?;
         let url = server.url_of(call)?;
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(|error| call.error(1, error, "check this process's resource limits"))?;
-        let response = runtime
+        let response = runtime(call)?
             .block_on(client.send(&url, request))
             .map_err(|error| self.explain(server, call, error))?;
         if response.status().is_success() && !is_api_response(call, &response) {
@@ -484,6 +523,23 @@ struct Server {
 }
 
 impl Server {
+    fn request(&self, call: &Call<'_>) -> Result<Request<Full<Bytes>>, CommandError> {
+        call.check_names()?;
+        let mut request = Request::builder()
+            .method(call.method.clone())
+            .header(CONTENT_TYPE, "application/json")
+            .header(AUTHORIZATION, &self.authorization);
+        if let Some(token) = &self.local_token {
+            request = request.header(LOCAL_TOKEN_HEADER, token);
+        }
+        if !call.reason.is_empty() {
+            request = request.header("x-reason", call.reason.as_bytes());
+        }
+        request
+            .body(Full::new(call.body.clone()))
+            .map_err(|error| url_error(call, &error.to_string()))
+    }
+
     /// Returns the full URL for a call. The port defaults to RabbitMQ's.
     fn url_of(&self, call: &Call<'_>) -> Result<String, CommandError> {
         let host = self
@@ -569,6 +625,13 @@ impl Server {
             _ => call.error(1, why, "check that --url points to the management API"),
         }
     }
+}
+
+fn runtime(call: &Call<'_>) -> Result<Runtime, CommandError> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| call.error(1, error, "check this process's resource limits"))
 }
 
 /// Returns whether a successful response plausibly came from the management API, rather than from a proxy's login page.

@@ -1,4 +1,4 @@
-//! Output formats, tables, and human-readable numbers.
+//! Output formats, human-readable numbers, and escaping of untrusted text.
 
 use clap::{Args, ValueEnum};
 use serde_json::Value;
@@ -36,25 +36,27 @@ impl OutputFlags {
     }
 }
 
-/// Returns a table with a header and a row for each JSON object. A dot in the name of a column separates the
-/// names of nested fields.
-pub fn table(columns: &[&str], items: &[Value]) -> String {
-    let header = columns.iter().map(|column| (*column).to_owned()).collect();
-    let mut rows: Vec<Vec<String>> = vec![header];
-    for item in items {
-        rows.push(columns.iter().map(|column| cell(item, column)).collect());
-    }
-    let widths = column_widths(&rows);
-    let mut text = String::new();
-    for row in &rows {
-        let mut line = String::new();
-        for (width, cell) in widths.iter().zip(row) {
-            line.push_str(&format!("{cell:<width$}  "));
+/// Formats indented JSON that is safe to print on a terminal.
+pub(crate) fn pretty_json(value: &Value) -> String {
+    escape_json(&format!("{value:#}\n"))
+}
+
+/// Formats one line of JSON that is safe to print on a terminal.
+pub(crate) fn json_line(value: &Value) -> String {
+    escape_json(&format!("{value}\n"))
+}
+
+/// Escapes the control characters that JSON allows in strings. The result parses to the same value.
+fn escape_json(json: &str) -> String {
+    let mut escaped = String::with_capacity(json.len());
+    for character in json.chars() {
+        if character != '\n' && (character.is_control() || is_bidi_control(character)) {
+            escaped += &format!("\\u{:04x}", u32::from(character));
+        } else {
+            escaped.push(character);
         }
-        text.push_str(line.trim_end());
-        text.push('\n');
     }
-    text
+    escaped
 }
 
 /// Returns the width of each column in characters. Very long cells overflow instead of widening it.
@@ -68,13 +70,6 @@ pub(crate) fn column_widths(rows: &[Vec<String>]) -> Vec<usize> {
         }
     }
     widths
-}
-
-/// Returns the columns that no item has, which are probably typos.
-pub(crate) fn unknown_columns<'a>(columns: &[&'a str], items: &[Value]) -> Vec<&'a str> {
-    let mut unknown = columns.to_vec();
-    unknown.retain(|column| items.iter().all(|item| field(item, column).is_none()));
-    unknown
 }
 
 /// Formats a count with a regular noun, such as `1 message` or `2 messages`.
@@ -126,19 +121,8 @@ pub(crate) fn field<'a>(item: &'a Value, column: &str) -> Option<&'a Value> {
     Some(value)
 }
 
-/// Returns the text of a field. Clients choose many names, so control characters are escaped: they could
-/// forge a row or change the terminal.
-fn cell(item: &Value, column: &str) -> String {
-    match field(item, column) {
-        None | Some(Value::Null) => "-".to_owned(),
-        Some(Value::String(text)) if text.is_empty() => "-".to_owned(),
-        Some(Value::String(text)) => escape_control_characters(text),
-        Some(value) => value.to_string(),
-    }
-}
-
 /// Escapes untrusted text so that it cannot fake a line of output or control the terminal.
-pub(crate) fn escape_control_characters(text: &str) -> String {
+pub fn escape_control_characters(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
         if character.is_control() || is_bidi_control(character) {
@@ -162,30 +146,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn table_aligns_columns_and_escapes_control_characters() {
-        let items = [
-            json!({"name": "orders", "messages": 12, "owner": {"name": "app"}}),
-            json!({"name": "a\nb\u{1b}[2J", "messages": null, "owner": {"name": ""}}),
-        ];
-        let expected = "name           messages  owner.name\n\
-                        orders         12        app\n\
-                        a\\nb\\u{1b}[2J  -         -\n";
-        assert_eq!(table(&["name", "messages", "owner.name"], &items), expected);
+    fn json_contains_no_control_characters() {
+        let value = json!(["\u{1b}\n\u{9b}\u{202e}ü"]);
+        let line = json_line(&value);
+        assert_eq!(line, "[\"\\u001b\\n\\u009b\\u202eü\"]\n");
+        assert_eq!(serde_json::from_str::<Value>(&line).unwrap(), value);
     }
 
     #[test]
     fn name_cannot_reverse_its_line() {
         assert_eq!(escape_control_characters("ü\u{202e}b"), "ü\\u{202e}b");
-    }
-
-    #[test]
-    fn column_that_no_item_has_is_unknown() {
-        let items = [
-            json!({"name": "a", "policy": null}),
-            json!({"node": {"name": "b"}}),
-        ];
-        let columns = ["name", "policy", "node.name", "nme", "node.x"];
-        assert_eq!(unknown_columns(&columns, &items), ["nme", "node.x"]);
     }
 
     #[test]
@@ -197,10 +167,5 @@ mod tests {
         assert_eq!(sizes, expected);
         let durations = [0, 59, 280, 3_600, 273_600].map(duration);
         assert_eq!(durations, ["0s", "59s", "4m40s", "1h0m", "3d4h"]);
-    }
-
-    #[test]
-    fn empty_table_has_a_header() {
-        assert_eq!(table(&["name", "messages"], &[]), "name  messages\n");
     }
 }

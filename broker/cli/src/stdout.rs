@@ -8,18 +8,24 @@ use crate::error::CommandError;
 ///
 /// # Errors
 /// Standard output cannot be written, for example because it is a file on a full disk.
+pub fn print(bytes: &[u8]) -> Result<(), CommandError> {
+    try_print(bytes).map(drop)
+}
+
+/// Like [`print()`], but returns whether the bytes were written and flushed: false if the reader has closed the pipe.
 #[expect(
     clippy::disallowed_methods,
     reason = "commands write through this function"
 )]
-pub fn print(bytes: &[u8]) -> Result<(), CommandError> {
+pub(crate) fn try_print(bytes: &[u8]) -> Result<bool, CommandError> {
     let mut stdout = io::stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
-        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(CommandError::of_stream(
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(false),
+        Err(error) => Err(CommandError::of_stream(
             "cannot write to standard output",
             &error,
         )),
-        _ => Ok(()),
     }
 }
 

@@ -258,11 +258,34 @@ impl HttpsClient {
             .map_err(|_| HttpsError::Timeout(self.timeout))?
     }
 
+    /// Like [`Self::send`], but returns as soon as the response begins. The timeout and the size limit don't apply to the body.
+    ///
+    /// # Errors
+    /// See [`HttpsError`].
+    pub async fn open_stream(
+        &self,
+        url: &str,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Response<Body>, HttpsError> {
+        let url = parse_url(url, self.plain_http)?;
+        timeout(self.timeout, self.begin(url, request))
+            .await
+            .map_err(|_| HttpsError::Timeout(self.timeout))?
+    }
+
     async fn exchange(
         &self,
         url: Url,
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Bytes>, HttpsError> {
+        self.read_body(self.begin(url, request).await?).await
+    }
+
+    async fn begin(
+        &self,
+        url: Url,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Response<Body>, HttpsError> {
         let tls = if url.scheme() == "https" {
             load_tls_config(self.authorities.clone()).await?
         } else {
@@ -275,7 +298,15 @@ impl HttpsClient {
             .request(head.method, url)
             .headers(head.headers)
             .body(Body::wrap(body));
-        let (head, body) = Response::from(request.send().await?).into_parts();
+        Ok(request.send().await?.into())
+    }
+
+    /// Reads the rest of a response from [`Self::open_stream`].
+    ///
+    /// # Errors
+    /// The body is too long or incomplete.
+    pub async fn read_body(&self, response: Response<Body>) -> Result<Response<Bytes>, HttpsError> {
+        let (head, body) = response.into_parts();
         let body = Limited::new(body, self.max_response_bytes)
             .collect()
             .await

@@ -13,6 +13,7 @@ use warren_cli::commands::backup::{
 use warren_cli::error::{CommandError, with_causes};
 use warren_cli::management_client::ManagementClient;
 use warren_cli::output::OutputFlags;
+use warren_cli::progress::Progress;
 use warren_config::parse_time;
 
 pub(super) const EXAMPLES: &str = "\
@@ -140,10 +141,12 @@ impl Source {
         work: impl Future<Output = anyhow::Result<T>>,
     ) -> anyhow::Result<()> {
         let runtime = tokio::runtime::Runtime::new().context("cannot start threads")?;
+        let progress = Progress::start("reading the backup");
         let result = runtime.block_on(work).map_err(|error| {
             let what = format!("the backup could not be {verb}");
             CommandError::new(&what, 1, with_causes(&error), ERRORS)
         })?;
+        drop(progress);
         print(&self.output, &json!(result))
     }
 }

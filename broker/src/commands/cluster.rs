@@ -9,8 +9,9 @@ use serde_json::json;
 use warren_cli::commands::cluster::MembersCommand;
 use warren_cli::data_directory::DataDirectory;
 use warren_cli::error::{CONFLICT, CommandError, NOT_REACHABLE, TIMEOUT};
-use warren_cli::output::{Format, OutputFlags, table};
+use warren_cli::output::{Format, OutputFlags};
 use warren_cli::stdout;
+use warren_cli::table::{Column, table};
 use warren_cluster::{NodeAnswer, NodeRequest, recover_cluster};
 
 const RECOVER_EXAMPLES: &str = "\
@@ -96,7 +97,7 @@ impl Inspect {
                 let rows: Vec<_> = nodes
                     .map(|node| json!({"address": node.address, "state": node.describe()}))
                     .collect();
-                table(&["address", "state"], &rows)
+                table(&["address", "state"].map(Column::new), &rows)
             }
         };
         Ok(stdout::print(text.as_bytes())?)

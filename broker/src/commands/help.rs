@@ -7,7 +7,7 @@ use warren_cli::rabbitmq;
 /// clap has no groups of subcommands.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Run", &["serve", "sidecar", "config"]),
-    ("Check", &["doctor", "status", "health"]),
+    ("Check", &["doctor", "top", "describe", "status", "health"]),
     (
         "List",
         &[
@@ -16,12 +16,17 @@ const GROUPS: &[(&str, &[&str])] = &[
             "bindings",
             "connections",
             "consumers",
+            "policies",
             "vhosts",
             "users",
         ],
     ),
     ("Change objects", &["create", "delete", "definitions"]),
-    ("Messages", &["peek", "publish", "replay", "move", "purge"]),
+    (
+        "Messages",
+        &["publish", "peek", "tail", "consume", "move", "purge"],
+    ),
+    ("Dead letters", &["dead-letters", "replay", "discard"]),
     (
         "Operate",
         &["cluster", "backup", "migration", "drain", "log"],
@@ -31,7 +36,7 @@ const GROUPS: &[(&str, &[&str])] = &[
 
 const END: &str = "\
 Run `warren COMMAND --help` for a command's flags and examples.
-RabbitMQ's tools work too, for example `warren rabbitmqctl set_policy …` and `warren rabbitmqadmin …`.";
+RabbitMQ's tools work too, for example `warren rabbitmqctl set_permissions …` and `warren rabbitmqadmin …`.";
 
 /// Lets the help of `root` list its subcommands in groups, each with its first sentence.
 pub(super) fn with_groups(root: Command) -> Command {

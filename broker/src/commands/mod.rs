@@ -96,7 +96,7 @@ pub(crate) fn run() -> ExitCode {
         cli.run().map(|()| ExitCode::SUCCESS)
     };
     result.unwrap_or_else(|error| {
-        stderr::print_line(&format_error(&error));
+        stderr::print_error(&format_error(&error));
         let error: Option<&error::CommandError> = error.downcast_ref();
         error.map_or(ExitCode::FAILURE, |error| ExitCode::from(error.code))
     })

@@ -38,6 +38,8 @@ pub(crate) fn check(orders: Orders<'_>) -> Result<()> {
     for (arguments, expected) in [
         (&["peek", "notes"][..], "hello"),
         (&["queues", "name", "messages"], "notes  1"),
+        // Unlike the others, this command runs locally, through a port-forward.
+        (&["consume", "notes"], "hello"),
         (&["status"], "connections"),
         (&["explain-scale"], "no consumers are autoscaled"),
     ] {

@@ -232,7 +232,7 @@ fn image_accepts_guest_through_a_published_port() -> Result<()> {
         let volume = container.root.path().join(&container.image.volumes[0][1..]);
         ensure!(volume.join("log").is_dir(), "the log is not in the volume");
         let queues = container.exec(&[], &["queues", "name", "messages"])?;
-        ensure!(queues == "name   messages\nhello  1\n", "{queues}");
+        ensure!(queues == "NAME   MESSAGES\nhello  1\n", "{queues}");
         let check = ["-q", "ping"];
         let answer = container.run("rabbitmq-diagnostics", &[], &check)?;
         ensure!(answer == "Ping succeeded\n", "{answer}");

@@ -17,6 +17,8 @@ use warren_contract::queue_restore::{PATH as QUEUE_RESTORE, Report, Selection, S
 use crate::error::{CommandError, NOT_FOUND, TIMEOUT};
 use crate::management_client::{ADMINISTRATOR, Call, MANAGEMENT, ManagementClient};
 use crate::output::{Format, OutputFlags, bytes, escape_control_characters};
+use crate::progress::Progress;
+use crate::table::{Column, table};
 use crate::{stderr, stdout};
 
 /// How often to poll an operation that runs in the node.
@@ -85,7 +87,11 @@ impl QueueRestore {
             ..Call::post(purpose, QUEUE_RESTORE, &body)
         })?;
         let mut answered = Instant::now();
+        let progress = Progress::start("restoring");
         while report.state == State::Running {
+            if let Some(total) = report.total {
+                progress.set(report.handled, total);
+            }
             sleep(POLL_INTERVAL);
             let answer =
                 self.client
@@ -115,6 +121,7 @@ impl QueueRestore {
                 }
             }
         }
+        drop(progress);
         self.print(&report)?;
         if let Some(reason) = &report.reason {
             let handled = report.handled;
@@ -141,7 +148,18 @@ impl QueueRestore {
     }
 
     fn print(&self, report: &Report) -> anyhow::Result<()> {
-        let fields = json!({"time": report.time, "queues": report.queues, "lost": report.lost, "omitted_bindings": report.omitted_bindings});
+        let mut fields = json!({"time": report.time, "queues": report.queues, "lost": report.lost, "omitted_bindings": report.omitted_bindings});
+        if self.output.format() == Format::Text
+            && let Value::Array(queues) = fields["queues"].take()
+            && !queues.is_empty()
+        {
+            let columns = [
+                Column::named("queue", "name"),
+                Column::new("restored"),
+                Column::new("corrupt"),
+            ];
+            stdout::print(format!("{}\n", table(&columns, &queues)).as_bytes())?;
+        }
         print(&self.output, &fields)
     }
 }
@@ -154,6 +172,7 @@ pub fn full_backup(client: &ManagementClient) -> anyhow::Result<()> {
         ..Call::post(purpose, FULL_BACKUP_PATH, &json!({}))
     })?;
     let requested = Some(requested.time);
+    let _progress = Progress::start("uploading");
     loop {
         sleep(POLL_INTERVAL);
         let backup = overview(client, purpose)?.backup.unwrap_or_default();

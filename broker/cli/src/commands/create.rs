@@ -1,4 +1,4 @@
-//! `warren create`: queues, exchanges, bindings, virtual hosts and users.
+//! `warren create`: queues, exchanges, bindings, policies, virtual hosts and users.
 
 use std::path::PathBuf;
 
@@ -18,7 +18,8 @@ Examples:
   warren create user app --vhost shop < password.txt
   warren create queue orders --vhost shop --type quorum --argument x-max-length=10000
   warren create exchange events --vhost shop --type topic
-  warren create binding events orders --vhost shop --routing-key 'order.*'";
+  warren create binding events orders --vhost shop --routing-key 'order.*'
+  warren create policy retries --vhost shop --pattern '^orders$' --set delivery-limit=5";
 
 const PURPOSE: &str = "cannot create the object";
 
@@ -56,6 +57,8 @@ pub enum Create {
         #[command(flatten)]
         client: ManagementClient,
     },
+    /// Create a policy. Succeeds if an identical one already exists.
+    Policy(NewPolicy),
     /// Create a virtual host. Does nothing if it already exists.
     Vhost {
         /// Name of the virtual host.
@@ -100,6 +103,29 @@ pub struct QueueBinding {
     pub(super) routing_key: String,
     #[command(flatten)]
     pub(super) arguments: Arguments,
+}
+
+#[derive(Debug, Args)]
+pub struct NewPolicy {
+    #[command(flatten)]
+    target: Target,
+    /// Regular expression for the names of the queues or exchanges, such as '^orders\.'.
+    #[arg(long, value_name = "REGEX", value_parser = NonEmptyStringValueParser::new())]
+    pattern: String,
+    /// Set a key, such as max-length=1000 (repeatable). The value is parsed as JSON if possible, and is a string otherwise.
+    #[arg(long = "set", value_name = "NAME=VALUE", required = true, value_parser = argument)]
+    definition: Vec<(String, Value)>,
+    /// The kind of object that the policy applies to.
+    #[arg(long, value_name = "KIND", default_value = "all", value_parser = ["all", "queues", "classic_queues", "quorum_queues", "streams", "exchanges"])]
+    apply_to: String,
+    /// If several policies match an object, only the one with the highest priority applies.
+    #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
+    priority: i64,
+    /// Replace a different policy with the same name.
+    #[arg(long)]
+    replace: bool,
+    #[command(flatten)]
+    client: ManagementClient,
 }
 
 #[derive(Debug, Args)]
@@ -149,6 +175,7 @@ impl Create {
                 )?
             }
             Self::Binding { binding, client } => binding.create(client)?,
+            Self::Policy(policy) => policy.create()?,
             Self::Vhost { name, client } => create_vhost(client, ObjectName::vhost(name))?,
             Self::User(user) => user.create()?,
         };
@@ -203,6 +230,34 @@ impl QueueBinding {
         let [vhost, exchange, queue] =
             [&self.vhost, &self.exchange, &self.queue].map(|name| encode(name));
         Ok(format!("/api/bindings/{vhost}/e/{exchange}/q/{queue}"))
+    }
+}
+
+impl NewPolicy {
+    fn create(&self) -> Result<String, CommandError> {
+        let Self { target, client, .. } = self;
+        let policy = ObjectName::policy(&target.vhost, &target.name);
+        let body = json!({
+            "vhost": target.vhost,
+            "name": target.name,
+            "pattern": self.pattern,
+            "apply-to": self.apply_to,
+            "priority": self.priority,
+            "definition": Map::from_iter(self.definition.clone()),
+        });
+        let exists = exists(client, policy)?;
+        if exists && policy.read(client, PURPOSE)? == body {
+            return Ok(format!("{policy} already exists"));
+        }
+        if exists && !self.replace {
+            let reason = format!("{policy} already exists with different settings");
+            let hint = "add --replace to overwrite it. Keys that you don't set again are removed";
+            return Err(CommandError::new(PURPOSE, CONFLICT, reason, hint));
+        }
+        put(client, &policy.path(), &body, policy.tags())
+            .map_err(|error| policy.explain(client, error))?;
+        let verb = if exists { "replaced" } else { "created" };
+        Ok(format!("{verb} {policy}"))
     }
 }
 
@@ -271,7 +326,7 @@ fn argument(text: &str) -> Result<(String, Value), &'static str> {
 fn exists(client: &ManagementClient, object: ObjectName<'_>) -> Result<bool, CommandError> {
     let path = object.path();
     let response = client.call_accepting(
-        &Call::get(PURPOSE, &path, ADMINISTRATOR),
+        &Call::get(PURPOSE, &path, object.tags()),
         StatusCode::NOT_FOUND,
     )?;
     Ok(response.status().is_success())

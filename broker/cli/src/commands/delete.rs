@@ -1,4 +1,4 @@
-//! `warren delete`: queues, exchanges, bindings, virtual hosts and users.
+//! `warren delete`: queues, exchanges, bindings, policies, virtual hosts and users.
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
@@ -16,6 +16,7 @@ pub(super) const EXAMPLES: &str = "\
 Examples:
   warren delete queue orders --vhost shop --yes
   warren delete binding events orders --routing-key 'order.*' --yes
+  warren delete policy retries --yes
   warren delete user app --yes";
 
 const PURPOSE: &str = "cannot delete the object";
@@ -41,6 +42,13 @@ pub enum Delete {
     Binding {
         #[command(flatten)]
         binding: QueueBinding,
+        #[command(flatten)]
+        deletion: Deletion,
+    },
+    /// Delete a policy. The queues and exchanges that it matched lose its settings.
+    Policy {
+        #[command(flatten)]
+        target: Target,
         #[command(flatten)]
         deletion: Deletion,
     },
@@ -86,6 +94,9 @@ impl Delete {
                 deletion.run(ObjectName::exchange(&target.vhost, &target.name))
             }
             Self::Binding { binding, deletion } => deletion.unbind(binding),
+            Self::Policy { target, deletion } => {
+                deletion.run(ObjectName::policy(&target.vhost, &target.name))
+            }
             Self::Vhost { name, deletion } => deletion.run(ObjectName::vhost(name)),
             Self::User { name, deletion } => deletion.run(ObjectName::user(name)),
         }?)

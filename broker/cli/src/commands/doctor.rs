@@ -13,6 +13,7 @@ use crate::management_client::{
     ADMINISTRATOR, Call, MANAGEMENT, ManagementClient, json as response_json,
 };
 use crate::output::{Format, OutputFlags, escape_control_characters, plural};
+use crate::table::coloured_status;
 use crate::{stderr, stdout};
 
 pub(super) const EXAMPLES: &str = "\
@@ -222,7 +223,7 @@ fn explain(queue: &DiagnosedQueue) -> String {
         "queue {} in {}: {}: {}\n",
         text(&queue.name),
         text(&queue.vhost),
-        diagnosis.severity,
+        coloured_status(&diagnosis.severity.to_string()),
         text(&diagnosis.explanation)
     );
     let remedy = text(&diagnosis.remedy);

@@ -1,4 +1,4 @@
-//! `warren peek`, `publish`, `replay` and `purge`, and the queue helpers they share with `move`.
+//! `warren publish`, `replay`, `discard` and `purge`, and the queue helpers that all commands for messages share.
 
 use std::path::PathBuf;
 use std::thread::sleep;
@@ -7,40 +7,44 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 use hyper::Method;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
-use warren_contract::queues::{MoveRequest, Moved, PeekedMessage, ReplayRequest, Replayed};
+use serde_json::{Map, Value, json};
+use warren_contract::messages::{MoveRequest, Moved, PeekedMessage, ReplayRequest, Replayed};
 
 use super::names::ObjectName;
+use super::selection::{self, Action, Filter};
 use crate::error::{self, CommandError, NOT_FOUND};
 use crate::management_client::{Call, MANAGEMENT, ManagementClient, encode};
-use crate::output::{Format, OutputFlags, plural, table};
+use crate::output::plural;
+use crate::progress::Progress;
 use crate::{stderr, stdout};
-
-pub(super) const PEEK_EXAMPLES: &str = "\
-Examples:
-  warren peek orders
-  warren peek orders --skip 1000 --count 5 --json | jq -r '.[].payload'";
 
 pub(super) const PUBLISH_EXAMPLES: &str = "\
 Examples:
   warren publish orders --body hello
   echo '{\"id\": 7}' | warren publish orders
-  warren publish orders order.json --vhost shop";
+  warren publish orders order.json --vhost shop
+  warren publish --exchange events order.paid --body hello --header tenant=acme";
 
 pub(super) const REPLAY_EXAMPLES: &str = "\
 Examples:
-  warren peek orders.dead
-  warren replay orders.dead --count 50
+  warren dead-letters orders.dead
+  warren replay orders.dead --search 'order 1042'
+  warren replay orders.dead --reason expired --since 2h
   warren replay orders.dead --all";
+
+pub(super) const DISCARD_EXAMPLES: &str = "\
+Examples:
+  warren discard orders.dead --reason expired --until 7d
+  warren discard orders.dead --header tenant=test --yes
+
+Discarded messages are not dead-lettered. To delete all messages, use `warren purge`.";
 
 pub(super) const PURGE_EXAMPLES: &str = "\
 Examples:
   warren purge orders.dead --yes";
-
-/// Tables truncate payloads to this many bytes.
-const SHOWN_BYTES: u32 = 100;
 
 /// Maximum number of messages in one request to the management API.
 pub(super) const REQUEST_MESSAGES: u64 = 1_000;
@@ -58,25 +62,19 @@ pub(super) struct QueueName {
 }
 
 #[derive(Debug, Args)]
-pub struct Peek {
-    #[command(flatten)]
-    queue: QueueName,
-    /// Number of messages to show.
-    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]
-    count: u64,
-    /// Number of messages to skip first.
-    #[arg(long, default_value_t = 0)]
-    skip: u64,
-    #[command(flatten)]
-    output: OutputFlags,
-    #[command(flatten)]
-    client: ManagementClient,
-}
-
-#[derive(Debug, Args)]
 pub struct Publish {
-    #[command(flatten)]
-    queue: QueueName,
+    /// Name of the queue, or the routing key if you use --exchange.
+    #[arg(value_name = "QUEUE|ROUTING_KEY", required_unless_present = "exchange")]
+    routing_key: Option<String>,
+    /// Publish to this exchange. Fails if it routes the message to no queue.
+    #[arg(short, long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    exchange: Option<String>,
+    /// Virtual host of the queue or exchange.
+    #[arg(short = 'p', long, value_name = "NAME", default_value = "/")]
+    vhost: String,
+    /// Add a header with a string value (repeatable).
+    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = selection::header)]
+    headers: Vec<(String, String)>,
     /// File containing the message body, or - for standard input.
     #[arg(default_value = "-")]
     file: PathBuf,
@@ -91,12 +89,30 @@ pub struct Publish {
 pub struct Replay {
     #[command(flatten)]
     queue: QueueName,
-    /// Maximum number of dead letters to replay.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
-    count: u64,
+    /// Maximum number of dead letters to replay. Default: 1, or all that match a filter.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    count: Option<u64>,
     /// Replay all dead letters currently in the queue.
     #[arg(long, conflicts_with = "count")]
     all: bool,
+    #[command(flatten)]
+    filter: Filter,
+    #[command(flatten)]
+    client: ManagementClient,
+}
+
+#[derive(Debug, Args)]
+pub struct Discard {
+    #[command(flatten)]
+    queue: QueueName,
+    /// Maximum number of messages to delete. Default: all that match.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    count: Option<u64>,
+    /// Confirm the deletion. Without this flag, the command reports how many messages match and fails.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    filter: Filter,
     #[command(flatten)]
     client: ManagementClient,
 }
@@ -121,14 +137,18 @@ pub(super) enum Amount {
 }
 
 impl Amount {
-    pub(super) fn of_flags(all: bool, count: u64) -> Self {
-        if all { Self::All } else { Self::AtMost(count) }
+    pub(super) fn of_flags(all: bool, count: Option<u64>) -> Self {
+        if all {
+            Self::All
+        } else {
+            Self::AtMost(count.unwrap_or(1))
+        }
     }
 }
 
 impl QueueName {
     /// Returns the path of the queue's `resource`.
-    fn path(&self, resource: &str) -> String {
+    pub(super) fn path(&self, resource: &str) -> String {
         let vhost = encode(&self.vhost);
         let queue = encode(&self.queue);
         format!("/api/warren/queues/{vhost}/{queue}/{resource}")
@@ -139,7 +159,7 @@ impl QueueName {
     }
 
     /// Makes a request about this queue. If it doesn't exist, the error suggests a similar name.
-    fn call<T: DeserializeOwned>(
+    pub(super) fn call<T: DeserializeOwned>(
         &self,
         client: &ManagementClient,
         call: &Call<'_>,
@@ -170,6 +190,19 @@ impl QueueName {
         Ok(queue["messages"].as_u64().unwrap_or_default())
     }
 
+    /// Reads the ready messages that `query` selects, without consuming them.
+    pub(super) fn read_messages(
+        &self,
+        client: &ManagementClient,
+        query: &str,
+    ) -> Result<Vec<PeekedMessage>, CommandError> {
+        let path = format!("{}?{query}", self.path("messages"));
+        self.call(
+            client,
+            &Call::get("cannot read the messages", &path, MANAGEMENT),
+        )
+    }
+
     /// Fails unless the user has read permission on the queue.
     pub(super) fn check_readable(
         &self,
@@ -182,7 +215,7 @@ impl QueueName {
     }
 
     /// Returns the queue that still holds this one's older messages, if a `move --type` or `--argument` is unfinished.
-    fn replaced_queue(
+    pub(super) fn replaced_queue(
         &self,
         client: &ManagementClient,
         purpose: &str,
@@ -231,13 +264,16 @@ impl QueueName {
         };
         let mut done = 0;
         let mut result = Ok(());
+        let progress = Progress::start("moving");
         while done < total && result.is_ok() {
+            progress.set(done, total);
             match request((total - done).min(REQUEST_MESSAGES)) {
                 Ok(0) => break,
                 Ok(moved) => done += moved,
                 Err(error) => result = Err(error),
             }
         }
+        drop(progress);
         stdout::print(format!("moved {}\n", plural(done, "message")).as_bytes())?;
         if result
             .as_ref()
@@ -284,7 +320,8 @@ impl QueueName {
         count: u64,
     ) -> Result<u64, CommandError> {
         let body = json!(MoveRequest {
-            count: count.cast_signed(),
+            ids: None,
+            count: Some(count.cast_signed()),
             destination: destination.to_owned()
         });
         Ok(self.change::<Moved>(client, "move", &body)?.moved)
@@ -320,110 +357,68 @@ pub(super) fn describe_remaining(queue: &Value) -> String {
     format!("'{name}' still has messages ({})", states.join(", "))
 }
 
-impl Peek {
-    /// Prints ready messages without consuming them.
-    pub(super) fn run(&self) -> anyhow::Result<()> {
-        let purpose = "cannot read the messages";
-        if let Some(old) = self.queue.replaced_queue(&self.client, purpose)? {
-            stderr::print_line(&format!(
-                "older messages are in '{old}' until the change to this queue's arguments finishes"
-            ));
-        }
-        let mut messages = Vec::new();
-        // Responses are limited in size, so this may take several requests.
-        while (messages.len() as u64) < self.count {
-            let more = self.read_after(messages.len() as u64)?;
-            if more.is_empty() {
-                break;
-            }
-            messages.extend(more);
-        }
-        if self.output.format() == Format::Text && messages.iter().any(is_truncated) {
-            stderr::print_line(&format!(
-                "payloads are truncated to {SHOWN_BYTES} bytes; add --json to see them in full"
-            ));
-        }
-        let messages: Vec<Value> = messages.into_iter().map(|it| json!(it)).collect();
-        let text = match self.output.format() {
-            Format::Text => table(
-                &[
-                    "place",
-                    "exchange",
-                    "routing_key",
-                    "redelivered",
-                    "payload_bytes",
-                    "payload_encoding",
-                    "payload",
-                ],
-                &messages,
-            ),
-            Format::Json => format!("{:#}\n", Value::Array(messages)),
-        };
-        Ok(stdout::print(text.as_bytes())?)
-    }
-
-    /// Fetches the next page, given that `done` messages have been read already.
-    fn read_after(&self, done: u64) -> Result<Vec<PeekedMessage>, CommandError> {
-        let count = self.count - done;
-        let skip = self.skip.saturating_add(done);
-        let mut path = self.queue.path("messages");
-        path += &format!("?count={count}&skip={skip}");
-        match self.output.format() {
-            Format::Text => path += &format!("&truncate={SHOWN_BYTES}"),
-            // Plain JSON cannot represent every header type, such as decimals.
-            Format::Json => path += "&typed_headers=true",
-        }
-        let call = Call::get("cannot read the messages", &path, MANAGEMENT);
-        self.queue.call(&self.client, &call)
-    }
-}
-
-/// Returns whether the table truncates this message's payload.
-fn is_truncated(message: &PeekedMessage) -> bool {
-    message.payload_bytes > SHOWN_BYTES.into()
-}
-
 impl Publish {
-    /// Publishes a persistent message to the queue.
+    /// Publishes a persistent message.
     pub(super) fn run(&self) -> anyhow::Result<()> {
         let what = "cannot publish the message";
         let payload = match &self.body {
             Some(text) => text.clone().into_bytes(),
             None => error::read(what, &self.file, "the message body, or use --body")?,
         };
-        let queue = &self.queue.queue;
+        let routing_key = self.routing_key.as_deref().unwrap_or_default();
+        let mut properties = json!({"delivery_mode": 2});
+        if !self.headers.is_empty() {
+            let headers = self.headers.iter().cloned();
+            let headers: Map<_, _> = headers.map(|(name, value)| (name, value.into())).collect();
+            properties["headers"] = headers.into();
+        }
         let body = json!({
-            "routing_key": queue,
+            "routing_key": routing_key,
             "payload": BASE64_STANDARD.encode(payload),
             "payload_encoding": "base64",
-            "properties": {"delivery_mode": 2},
+            "properties": properties,
         });
-        let vhost = encode(&self.queue.vhost);
-        let path = format!("/api/exchanges/{vhost}/amq.default/publish");
+        let exchange = self.exchange.as_deref().unwrap_or("amq.default");
+        let path = ObjectName::exchange(&self.vhost, exchange).path() + "/publish";
+        let target = match &self.exchange {
+            Some(exchange) => ObjectName::exchange(&self.vhost, exchange),
+            None => ObjectName::queue(&self.vhost, routing_key),
+        };
         let call = Call::post(what, &path, &body);
-        let answer: Value = self.queue.call(&self.client, &call)?;
+        let explain = |error| target.explain(&self.client, error);
+        let answer: Value = self.client.fetch(&call).map_err(explain)?;
         if answer["routed"] == true {
             return Ok(());
         }
-        let reason = format!("the virtual host has no queue '{queue}'");
-        let error = call.error(
-            NOT_FOUND,
-            reason,
-            "run `warren queues` to see which queues exist",
-        );
-        Err(self.queue.name().explain(&self.client, error).into())
+        if self.exchange.is_some() {
+            let reason = format!("{target} routed it to no queue, so it was dropped");
+            let hint = format!(
+                "compare the routing key '{routing_key}' with the bindings in `warren describe exchange {exchange}`"
+            );
+            return Err(call.error(NOT_FOUND, reason, &hint).into());
+        }
+        let reason = format!("the virtual host has no queue '{routing_key}'");
+        let hint = "run `warren queues` to see which queues exist";
+        Err(explain(call.error(NOT_FOUND, reason, hint)).into())
     }
 }
 
 impl Replay {
-    /// Moves dead letters from the head of the queue back to where they came from, and prints how many.
+    /// Moves dead letters back to where they came from, and prints how many.
     pub(super) fn run(&self) -> anyhow::Result<()> {
         self.queue
             .check_no_older_messages(&self.client, "cannot replay the messages")?;
+        if !self.filter.is_empty() {
+            let matches = self.filter.find(&self.queue, &self.client, self.count)?;
+            return Ok(self
+                .queue
+                .act_on(&self.client, Action::Replay, &matches.ids)?);
+        }
         let amount = Amount::of_flags(self.all, self.count);
         self.queue.move_messages(&self.client, amount, |count| {
             let body = json!(ReplayRequest {
-                count: count.cast_signed()
+                ids: None,
+                count: Some(count.cast_signed())
             });
             let answer: Replayed = self.queue.change(&self.client, "replay", &body)?;
             Ok(answer.replayed)
@@ -431,6 +426,41 @@ impl Replay {
         // Replayed messages can fail again and come straight back, so leftovers are not an error.
         self.queue.report_remaining(&self.client);
         Ok(())
+    }
+}
+
+impl Discard {
+    /// Deletes the messages that match the filter, and prints how many.
+    pub(super) fn run(&self) -> anyhow::Result<()> {
+        let Self {
+            queue,
+            client,
+            filter,
+            ..
+        } = self;
+        let purpose = "cannot discard the messages";
+        if filter.is_empty() {
+            let hint = "select messages with a filter such as --search or --id, or use `warren purge` to delete all of them";
+            return Err(CommandError::new(purpose, 2, "no filter was given", hint).into());
+        }
+        queue.check_no_older_messages(client, purpose)?;
+        let ids = filter.find(queue, client, self.count)?.ids;
+        if self.yes {
+            return Ok(queue.act_on(client, Action::Discard, &ids)?);
+        }
+        let count = if filter.has_ids() {
+            queue.read_by_id(client, &ids, "truncate=0")?.len()
+        } else {
+            ids.len()
+        };
+        let reason = format!(
+            "{} has {}",
+            queue.name(),
+            plural(count as u64, "matching message")
+        );
+        let hint =
+            "add --yes to delete them, or see them first with `warren peek` and the same filters";
+        Err(CommandError::new(purpose, 2, reason, hint).into())
     }
 }
 

@@ -18,8 +18,10 @@ use warren_contract::migration::{
 
 use crate::error::{self, CommandError};
 use crate::management_client::{ADMINISTRATOR, Call, ManagementClient, json as response_json};
-use crate::output::{Format, OutputFlags, table};
-use crate::{stderr, stdout};
+use crate::output::{Format, OutputFlags, escape_control_characters};
+use crate::progress::Progress;
+use crate::stdout;
+use crate::table::{Column, table};
 
 /// The end of the command's help.
 pub const EXAMPLES: &str = "\
@@ -259,12 +261,14 @@ impl Transfer {
         }
         let mut shown = String::new();
         let mut active_at = Instant::now();
+        let progress = Progress::start("transferring");
         while !status.complete && active_at.elapsed() < PATIENCE {
+            progress.set_remaining(status.queues.iter().filter_map(|it| it.messages).sum());
             let line = status
                 .failure()
                 .unwrap_or_else(|| phase_text(&status).to_owned());
             if line != shown {
-                stderr::print_line(&line);
+                progress.print_line(&escape_control_characters(&line));
                 shown = line;
             }
             let is_moving = status.problem.is_none()
@@ -285,6 +289,7 @@ impl Transfer {
                 return Err(CommandError::new(&failure, 1, reason, SEE_STATUS).into());
             }
         }
+        drop(progress);
         self.node.print_and_check(&status)
     }
 }
@@ -455,7 +460,8 @@ fn phase_text(status: &Status) -> &'static str {
 
 fn table_of(columns: &[&str], rows: &[impl Serialize]) -> String {
     let rows: Vec<_> = rows.iter().map(|row| json!(row)).collect();
-    table(columns, &rows)
+    let columns: Vec<_> = columns.iter().map(|name| Column::new(name)).collect();
+    table(&columns, &rows)
 }
 
 fn section(title: &str, items: &[String]) -> String {

@@ -2,9 +2,12 @@
 
 pub mod backup;
 pub mod cluster;
+mod columns;
+mod consume;
 mod create;
 pub mod definitions;
 mod delete;
+mod describe;
 mod doctor;
 mod drain;
 mod list;
@@ -12,9 +15,12 @@ mod messages;
 pub mod migration;
 mod moves;
 mod names;
+mod peek;
 pub(crate) mod relay;
+mod selection;
 mod status;
 pub mod token;
+mod top;
 
 use clap::Subcommand;
 
@@ -31,38 +37,59 @@ pub enum RemoteCommand {
     Health(status::Status),
     /// List queues.
     #[command(alias = "list_queues", after_help = list::QUEUES_EXAMPLES, after_long_help = format!("{}\n\n{}", list::QUEUES_EXAMPLES, error::EXIT_CODES))]
-    Queues(list::List),
+    Queues(list::VhostList),
     /// List client connections.
     #[command(alias = "list_connections", after_help = list::CONNECTIONS_EXAMPLES, after_long_help = format!("{}\n\n{}", list::CONNECTIONS_EXAMPLES, error::EXIT_CODES))]
-    Connections(list::List),
+    Connections(list::VhostList),
     /// List consumers.
     #[command(alias = "list_consumers", after_help = list::CONSUMERS_EXAMPLES, after_long_help = format!("{}\n\n{}", list::CONSUMERS_EXAMPLES, error::EXIT_CODES))]
-    Consumers(list::List),
+    Consumers(list::VhostList),
     /// List exchanges.
     #[command(after_help = "Example:\n  warren exchanges --vhost shop")]
-    Exchanges(list::List),
+    Exchanges(list::VhostList),
     /// List bindings.
     #[command(after_help = "Example:\n  warren bindings --vhost shop")]
-    Bindings(list::List),
+    Bindings(list::VhostList),
+    /// List policies.
+    #[command(after_help = "Example:\n  warren policies --vhost shop")]
+    Policies(list::VhostList),
     /// List virtual hosts.
     #[command(after_help = "Example:\n  warren vhosts name messages")]
-    Vhosts(list::Columns),
+    Vhosts(list::List),
     /// List users.
     #[command(after_help = "Example:\n  warren users name tags limits")]
-    Users(list::Columns),
-    /// Create a queue, an exchange, a binding, a virtual host or a user.
+    Users(list::List),
+    /// Show everything about one queue, exchange or connection.
+    #[command(subcommand, after_help = describe::EXAMPLES)]
+    Describe(describe::Describe),
+    /// Watch the rates and backlogs of queues live.
+    #[command(after_help = top::EXAMPLES)]
+    Top(top::Top),
+    /// Create a queue, exchange, binding, policy, virtual host or user.
     #[command(subcommand, after_help = create::EXAMPLES)]
     Create(create::Create),
-    /// Delete a queue, an exchange, a binding, a virtual host or a user.
+    /// Delete a queue, exchange, binding, policy, virtual host or user.
     #[command(subcommand, after_help = delete::EXAMPLES)]
     Delete(delete::Delete),
     /// Diagnose the broker and its queues, and suggest fixes. Exits with 1 if it finds a problem.
     #[command(after_help = doctor::EXAMPLES, after_long_help = format!("{}\n\n{}", doctor::EXAMPLES, error::EXIT_CODES))]
     Doctor(doctor::Doctor),
-    /// Show a queue's messages without consuming them.
-    #[command(after_help = messages::PEEK_EXAMPLES)]
-    Peek(messages::Peek),
-    /// Publish a persistent message to a queue.
+    /// Show or search a queue's messages without consuming them.
+    #[command(after_help = peek::PEEK_EXAMPLES)]
+    Peek(peek::Peek),
+    /// Show messages as they arrive in a queue, without consuming them.
+    #[command(after_help = consume::TAIL_EXAMPLES)]
+    Tail(consume::Tail),
+    /// Print a queue's messages and remove them.
+    #[command(after_help = consume::CONSUME_EXAMPLES)]
+    Consume(consume::Consume),
+    /// Show when, why and from where a queue's messages were dead-lettered.
+    #[command(after_help = peek::DEAD_LETTERS_EXAMPLES)]
+    DeadLetters(peek::Peek),
+    /// Delete the messages that match a filter.
+    #[command(after_help = messages::DISCARD_EXAMPLES)]
+    Discard(messages::Discard),
+    /// Publish a persistent message to a queue or an exchange.
     #[command(after_help = messages::PUBLISH_EXAMPLES)]
     Publish(messages::Publish),
     /// Send dead letters back to the queues they came from.
@@ -96,12 +123,19 @@ impl RemoteCommand {
             Self::Consumers(list) => list.run(&list::CONSUMERS),
             Self::Exchanges(list) => list.run(&list::EXCHANGES),
             Self::Bindings(list) => list.run(&list::BINDINGS),
-            Self::Vhosts(columns) => columns.print_vhosts(),
-            Self::Users(columns) => columns.print_users(),
+            Self::Policies(list) => list.run(&list::POLICIES),
+            Self::Vhosts(list) => list.run(&list::VHOSTS),
+            Self::Users(list) => list.run(&list::USERS),
+            Self::Describe(describe) => describe.run(),
+            Self::Top(top) => top.run(),
             Self::Create(create) => create.run(),
             Self::Delete(delete) => delete.run(),
             Self::Doctor(doctor) => doctor.run(),
-            Self::Peek(peek) => peek.run(),
+            Self::Peek(peek) => peek.print_messages(),
+            Self::Tail(tail) => tail.run(),
+            Self::Consume(consume) => consume.run(),
+            Self::DeadLetters(peek) => peek.print_dead_letters(),
+            Self::Discard(discard) => discard.run(),
             Self::Publish(publish) => publish.run(),
             Self::Replay(replay) => replay.run(),
             Self::Purge(purge) => purge.run(),

@@ -3,13 +3,15 @@
 use serde_json::Value;
 
 use crate::error::{CommandError, NOT_FOUND};
-use crate::management_client::{ADMINISTRATOR, Call, MANAGEMENT, ManagementClient, encode, json};
+use crate::management_client::{
+    ADMINISTRATOR, Call, MANAGEMENT, ManagementClient, POLICYMAKER, encode, json,
+};
 use crate::output::escape_control_characters;
 
 /// The Jaro similarity (0 to 1) above which the error suggests a name.
 const SIMILAR: f64 = 0.8;
 
-/// Identifies a queue, exchange, virtual host or user.
+/// Identifies a queue, exchange, policy, virtual host or user.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ObjectName<'a> {
     noun: &'static str,
@@ -33,6 +35,15 @@ impl<'a> ObjectName<'a> {
         Self {
             noun: "exchange",
             collection: "exchanges",
+            vhost: Some(vhost),
+            name,
+        }
+    }
+
+    pub(super) fn policy(vhost: &'a str, name: &'a str) -> Self {
+        Self {
+            noun: "policy",
+            collection: "policies",
             vhost: Some(vhost),
             name,
         }
@@ -67,14 +78,18 @@ impl<'a> ObjectName<'a> {
         client: &ManagementClient,
         purpose: &str,
     ) -> Result<Value, CommandError> {
-        let tags = if self.vhost.is_some() {
-            MANAGEMENT
-        } else {
-            ADMINISTRATOR
-        };
-        match client.call(&Call::get(purpose, &self.path(), tags)) {
+        match client.call(&Call::get(purpose, &self.path(), self.tags())) {
             Ok(response) => Ok(json(&response)),
             Err(error) => Err(self.explain(client, error)),
+        }
+    }
+
+    /// Returns the user tags that permit reading and changing the object.
+    pub(super) fn tags(self) -> &'static str {
+        match self.collection {
+            "queues" | "exchanges" => MANAGEMENT,
+            "policies" => POLICYMAKER,
+            _ => ADMINISTRATOR,
         }
     }
 

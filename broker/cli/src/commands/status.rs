@@ -1,6 +1,7 @@
 //! `warren status` and `warren health`: the state of a running node.
 
 use clap::Args;
+use console::style;
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use warren_contract::problems::{self, Problem};
@@ -79,7 +80,7 @@ impl Status {
             ));
         }
         let problems = problems.iter().map(describe_problem);
-        lines.extend(problems.map(|problem| format!("PROBLEM      {problem}")));
+        lines.extend(problems.map(|problem| format!("{}      {problem}", style("PROBLEM").red())));
         Ok(stdout::print((lines.join("\n") + "\n").as_bytes())?)
     }
 
@@ -140,11 +141,11 @@ fn number(object: &Value, field: &str) -> u64 {
     object[field].as_u64().unwrap_or_default()
 }
 
-fn alarm(node: &Value, field: &str) -> &'static str {
+fn alarm(node: &Value, field: &str) -> String {
     if node[field] == true {
-        return "  ALARM: publishers are blocked";
+        return format!("  {}", style("ALARM: publishers are blocked").red());
     }
-    ""
+    String::new()
 }
 
 /// Returns why a health check failed, including which resources have alarms.

@@ -2,17 +2,19 @@
 //!
 //! kubectl starts this binary under the name `kubectl-warren`. The plugin takes the MessageQueue from `--message-queue`, or
 //! picks the namespace's only one (`select`). Most commands then run in a broker pod through `kubectl exec`, where they need
-//! no password. Tenants of a shared broker cannot exec into its pods, so their commands run locally instead (`tenant`).
+//! no password. Tenants of a shared broker cannot exec into its pods, so their commands run locally instead (`tenant`),
+//! through a port-forward (`session`). So do commands that run until they are interrupted.
 
 mod pause;
 mod recover;
 mod scale;
 mod select;
+mod session;
 mod tenant;
 mod ui;
 
 use std::ffi::{OsStr, OsString};
-use std::io::{self, BufRead, BufReader};
+use std::io::{self, BufRead, BufReader, IsTerminal};
 use std::iter;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command as Process, ExitCode, ExitStatus, Stdio};
@@ -25,6 +27,7 @@ use serde_json::Value;
 use crate::{manual, stdout};
 use pause::Pause;
 use recover::Recover;
+use session::Session;
 use tenant::SharedBroker;
 use ui::Ui;
 
@@ -34,10 +37,12 @@ const PLUGIN: &str = "kubectl-warren";
 const EXAMPLES: &str = "\
 Examples:
   kubectl warren doctor
+  kubectl warren top
+  kubectl warren describe queue invoices
   kubectl warren queues name messages --json -n shop
   echo hello | kubectl warren publish invoices
   kubectl warren ui --message-queue orders
-  kubectl warren peek invoices.dead-letters -m shared.platform
+  kubectl warren dead-letters invoices.dead-letters -m shared.platform
 
 Commands take the same arguments as their `warren` counterparts. See docs/guides/kubectl-plugin.md.";
 
@@ -60,8 +65,18 @@ enum Command {
     Status(InPod),
     /// Diagnose the broker and its queues, and suggest fixes. Exits with 1 if it finds a problem.
     Doctor(InPod),
+    /// Watch the rates and backlogs of queues live.
+    Top(InPod),
+    /// Show everything about one queue, exchange or connection, as in `kubectl warren describe queue NAME`.
+    Describe(InPod),
     /// List queues.
     Queues(InPod),
+    /// List exchanges.
+    Exchanges(InPod),
+    /// List bindings.
+    Bindings(InPod),
+    /// List policies.
+    Policies(InPod),
     /// List client connections.
     Connections(InPod),
     /// List consumers.
@@ -70,15 +85,23 @@ enum Command {
     Members(InPod),
     /// Recover from a surviving volume after most replicas have lost theirs.
     Recover(Recover),
-    /// Show a queue's messages without consuming them.
+    /// Show or search a queue's messages without consuming them.
     Peek(InPod),
-    /// Publish a message from standard input to a queue.
+    /// Show messages as they arrive in a queue, without consuming them.
+    Tail(InPod),
+    /// Print a queue's messages and remove them.
+    Consume(InPod),
+    /// Publish a message from standard input to a queue or an exchange.
     Publish(InPod),
+    /// Show when, why and from where a queue's messages were dead-lettered.
+    DeadLetters(InPod),
+    /// Delete the messages that match a filter.
+    Discard(InPod),
     /// Send dead letters back to the queues they came from.
     Replay(InPod),
     /// Delete all of a queue's messages, except unacknowledged ones.
     Purge(InPod),
-    /// Move messages from the head of one queue to the tail of another.
+    /// Move messages to another queue.
     Move(InPod),
     /// Inspect or rescue a Migration, as in `kubectl warren migration status`.
     Migration(InPod),
@@ -101,7 +124,7 @@ enum Command {
     },
 }
 
-/// A command that runs in a pod.
+/// A command that is passed on to `warren`, usually in a pod.
 #[derive(Debug, Args)]
 struct InPod {
     /// Arguments for the `warren` command of the same name.
@@ -181,10 +204,19 @@ impl Plugin {
             Command::Status(in_pod) => (&["status"], in_pod),
             Command::Doctor(in_pod) => (&["doctor"], in_pod),
             Command::Queues(in_pod) => (&["queues"], in_pod),
+            Command::Top(in_pod) => (&["top"], in_pod),
+            Command::Describe(in_pod) => (&["describe"], in_pod),
+            Command::Exchanges(in_pod) => (&["exchanges"], in_pod),
+            Command::Bindings(in_pod) => (&["bindings"], in_pod),
+            Command::Policies(in_pod) => (&["policies"], in_pod),
             Command::Connections(in_pod) => (&["connections"], in_pod),
             Command::Consumers(in_pod) => (&["consumers"], in_pod),
             Command::Members(in_pod) => (&["cluster", "members"], in_pod),
             Command::Peek(in_pod) => (&["peek"], in_pod),
+            Command::Tail(in_pod) => (&["tail"], in_pod),
+            Command::Consume(in_pod) => (&["consume"], in_pod),
+            Command::DeadLetters(in_pod) => (&["dead-letters"], in_pod),
+            Command::Discard(in_pod) => (&["discard"], in_pod),
             Command::Publish(in_pod) => (&["publish"], in_pod),
             Command::Replay(in_pod) => (&["replay"], in_pod),
             Command::Purge(in_pod) => (&["purge"], in_pod),
@@ -210,9 +242,19 @@ impl Plugin {
         if let Some(shared) = SharedBroker::named(&self.kubectl, &name) {
             return shared.run(command, &in_pod.arguments);
         }
-        let reads_input =
-            matches!(self.command, Command::Publish(_)) || names_standard_input(&in_pod.arguments);
-        let mut process = self.kubectl.exec(&name, reads_input);
+        if self.command.runs_locally(&in_pod.arguments) {
+            return Session::open(&self.kubectl, &name)?.run(command, &in_pod.arguments, false);
+        }
+        let streams = if matches!(self.command, Command::Publish(_))
+            || names_standard_input(&in_pod.arguments)
+        {
+            Streams::WithInput
+        } else if wants_terminal() {
+            Streams::Terminal
+        } else {
+            Streams::OutputOnly
+        };
+        let mut process = self.kubectl.exec(&name, streams);
         let status = process.args(command).args(&in_pod.arguments).status();
         Ok(exit_code(status.context(MISSING)?))
     }
@@ -224,6 +266,33 @@ impl Plugin {
             None => select::default_message_queue(&self.kubectl),
         }
     }
+}
+
+impl Command {
+    /// Returns whether a command must not go through `kubectl exec`, which buffers output and leaves the command running in
+    /// the pod when it is interrupted. `consume` would go on removing messages that nobody sees.
+    fn runs_locally(&self, arguments: &[String]) -> bool {
+        matches!(self, Self::Consume(_) | Self::Tail(_) | Self::Top(_))
+            || arguments.iter().any(|it| it == "--watch" || it == "-w")
+    }
+}
+
+/// What `kubectl exec` connects to the command in the pod.
+#[derive(Debug, Clone, Copy)]
+enum Streams {
+    OutputOnly,
+    WithInput,
+    /// A terminal, for colours and progress bars.
+    Terminal,
+}
+
+/// A terminal in the pod merges standard error into standard output and doesn't know about `NO_COLOR`, so we only ask for one
+/// if nothing is redirected and colours are on.
+fn wants_terminal() -> bool {
+    io::stdin().is_terminal()
+        && stdout::is_terminal()
+        && io::stderr().is_terminal()
+        && console::colors_enabled()
 }
 
 /// Returns whether an argument or the value of a flag is `-`.
@@ -266,15 +335,19 @@ impl Kubectl {
     }
 
     /// Starts building a call to `warren` in any of the MessageQueue's pods.
-    fn exec(&self, name: &str, reads_input: bool) -> Process {
-        self.exec_in(&format!("statefulset/{name}"), reads_input)
+    fn exec(&self, name: &str, streams: Streams) -> Process {
+        self.exec_in(&format!("statefulset/{name}"), streams)
     }
 
     /// Starts building a call to `warren` in a specific pod.
-    fn exec_in(&self, pod: &str, reads_input: bool) -> Process {
+    fn exec_in(&self, pod: &str, streams: Streams) -> Process {
         let mut process = self.process();
-        let stdin = format!("--stdin={reads_input}");
-        process.args(["exec", &stdin, pod, "--container=broker", "--", "/warren"]);
+        process.arg("exec").args(match streams {
+            Streams::OutputOnly => &["--stdin=false"][..],
+            Streams::WithInput => &["--stdin=true"],
+            Streams::Terminal => &["--stdin=true", "--tty"],
+        });
+        process.args([pod, "--container=broker", "--", "/warren"]);
         process
     }
 
@@ -327,7 +400,7 @@ impl Kubectl {
 
     fn drain(&self, name: &str, drain: &Drain) -> anyhow::Result<ExitCode> {
         self.with_object(("pod", &drain.pod), |pod| {
-            let mut process = self.exec(name, false);
+            let mut process = self.exec(name, Streams::OutputOnly);
             let names: Vec<_> = clients(pod).collect();
             process.arg("drain").arg(names.join(","));
             let status = process.args(&drain.arguments).status();
@@ -437,6 +510,20 @@ mod tests {
                 panic!("{:?}", plugin.command);
             };
             assert_eq!(in_pod.arguments.join(" "), arguments);
+        }
+    }
+
+    #[test]
+    fn commands_that_run_until_interrupted_stay_out_of_the_pod() {
+        for (line, expected) in [
+            ("consume orders", true),
+            ("tail orders", true),
+            ("queues --watch", true),
+            ("queues --sort ready", false),
+        ] {
+            let arguments: Vec<_> = line.split(' ').map(str::to_owned).collect();
+            let command = parse(&format!("kubectl-warren {line}")).command;
+            assert_eq!(command.runs_locally(&arguments), expected, "{line}");
         }
     }
 

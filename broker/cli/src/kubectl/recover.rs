@@ -14,9 +14,9 @@ use serde_json::json;
 use warren_config::CONTAINER_DATA_DIR;
 use warren_contract::survey::{Diagnosis, ListedNode, LogState, Survey};
 
-use super::{Kubectl, MISSING, exit_code};
+use super::{Kubectl, MISSING, Streams, exit_code};
 use crate::error::{CONFLICT, CommandError, NOT_REACHABLE};
-use crate::output::table;
+use crate::table::{Column, table};
 use crate::{stderr, stdout};
 
 /// How long to wait for a pod to respond. `kubectl exec` can hang for much longer if the pod's node is gone.
@@ -47,7 +47,7 @@ impl Recover {
                 .iter()
                 .map(|node| json!({"pod": pod_of(node), "state": node.describe()}))
                 .collect();
-            stdout::print(table(&["pod", "state"], &rows).as_bytes())?;
+            stdout::print(table(&["pod", "state"].map(Column::new), &rows).as_bytes())?;
             let pod = pod_of(choose(&survey, self.force, self.from.as_deref())?);
             self.confirm(pod)?;
             self.recover(kubectl, pod, &survey)
@@ -106,7 +106,7 @@ impl Recover {
     /// Recovers in `pod`, and waits until clients can connect.
     fn recover(&self, kubectl: &Kubectl, pod: &str, survey: &Survey) -> anyhow::Result<ExitCode> {
         // The broker checks again that the cluster has no leader, because the prompt may have been open for a while.
-        let mut recover = kubectl.exec_in(pod, false);
+        let mut recover = kubectl.exec_in(pod, Streams::OutputOnly);
         recover.args([
             "cluster",
             "recover",
@@ -132,7 +132,7 @@ impl Recover {
 
 /// Returns the survey of one pod.
 fn inspect(kubectl: &Kubectl, pod: &str) -> anyhow::Result<Survey> {
-    let mut process = kubectl.exec_in(pod, false);
+    let mut process = kubectl.exec_in(pod, Streams::OutputOnly);
     process.args([
         "cluster",
         "inspect",

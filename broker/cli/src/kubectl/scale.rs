@@ -3,7 +3,8 @@
 use serde_json::Value;
 use warren_contract::scaling::Reason;
 
-use crate::output::{escape_control_characters, table};
+use crate::output::escape_control_characters;
+use crate::table::{CellFormat, Column, table};
 
 /// Describes the consumers in the status of a MessageQueue.
 pub(super) fn describe(queue: &Value) -> String {
@@ -11,16 +12,16 @@ pub(super) fn describe(queue: &Value) -> String {
         return "no consumers are autoscaled, because spec.consumers is empty\n".to_owned();
     };
     let columns = [
-        "name",
-        "currentReplicas",
-        "desiredReplicas",
-        "reason",
-        "messagesReady",
-        "messagesUnacked",
-        "oldestMessageAgeSeconds",
-        "arrivalsPerSecond",
-        "completionsPerSecond",
-        "completionsPerSecondPerPod",
+        Column::new("name"),
+        Column::named("current", "currentReplicas"),
+        Column::named("desired", "desiredReplicas"),
+        Column::new("reason"),
+        Column::named("ready", "messagesReady"),
+        Column::named("unacked", "messagesUnacked"),
+        Column::named("oldest", "oldestMessageAgeSeconds").shown_as(CellFormat::Seconds),
+        Column::named("in/s", "arrivalsPerSecond"),
+        Column::named("done/s", "completionsPerSecond"),
+        Column::named("done/s/pod", "completionsPerSecondPerPod"),
     ];
     let mut text = table(&columns, consumers);
     for consumer in consumers {
@@ -58,12 +59,12 @@ mod tests {
         let text = describe(&json!({"status": {"consumers": consumers}}));
         let lines: Vec<_> = text.lines().collect();
         assert!(
-            lines[1].starts_with("mail  2                5                Backlog        900"),
+            lines[1].starts_with("mail  2        5        Backlog        900"),
             "{text}"
         );
         assert_eq!(
             lines[3],
-            "mail: this many pods complete the backlog within drainWithin, or make up for pods that do not consume"
+            "mail: the pods are needed to clear the backlog within drainWithin, or to make up for pods that aren't consuming"
         );
         assert_eq!(lines[4..], ["pdf: create it", "pdf: raise it"]);
         assert!(describe(&json!({})).contains("spec.consumers is empty"));

@@ -4,26 +4,34 @@
 //! to a relay pod in the tenant's namespace. The relay itself holds no credentials.
 
 use std::io::Write;
-use std::os::unix::process::CommandExt;
-use std::process::{Command as Process, ExitCode, Stdio};
+use std::process::{ExitCode, Stdio};
 
 use anyhow::{Context, bail, ensure};
 use serde_json::{Value, json};
 
-use super::{Forward, Kubectl, MISSING, exit_code};
+use super::session::Session;
+use super::{Kubectl, MISSING};
 use crate::commands::relay::RELAY_PORT;
-use crate::management_client::TOKEN_VARIABLE;
 use crate::stderr;
 
-/// The commands that tenants may run, and whether each takes a queue name and therefore needs `--vhost`.
-const COMMANDS: [(&str, bool); 7] = [
+/// The commands that tenants may run, and whether each needs `--vhost`. The others show everything that the tenant can see.
+const COMMANDS: [(&str, bool); 16] = [
     ("doctor", false),
+    ("top", false),
     ("queues", false),
+    ("exchanges", true),
+    ("bindings", true),
+    ("policies", true),
+    ("describe", true),
     ("peek", true),
+    ("tail", true),
+    ("consume", true),
     ("publish", true),
+    ("dead-letters", true),
     ("replay", true),
-    ("purge", true),
     ("move", true),
+    ("discard", true),
+    ("purge", true),
 ];
 
 /// Annotation on the CA ConfigMap where the operator publishes the broker's image.
@@ -34,13 +42,6 @@ pub(super) struct SharedBroker<'a> {
     kubectl: &'a Kubectl,
     name: &'a str,
     namespace: &'a str,
-}
-
-/// A port-forward to the management API, and the token to use with it.
-pub(super) struct TenantSession {
-    pub(super) forward: Forward,
-    pub(super) token: String,
-    vhost: String,
 }
 
 impl<'a> SharedBroker<'a> {
@@ -56,27 +57,22 @@ impl<'a> SharedBroker<'a> {
 
     /// Runs a `warren` command in the tenant's virtual host.
     pub(super) fn run(&self, command: &[&str], arguments: &[String]) -> anyhow::Result<ExitCode> {
-        let Some((command, names_queue)) = COMMANDS.iter().find(|(name, _)| command == [*name])
-        else {
+        let found = COMMANDS.iter().find(|(name, _)| command == [*name]);
+        // Like the list of connections, a single one is for administrators.
+        let describes_connection =
+            command == ["describe"] && arguments.first().is_some_and(|it| it == "connection");
+        let Some((_, needs_vhost)) = found.filter(|_| !describes_connection) else {
             bail!(
                 "this command applies to the whole broker, so tenants cannot run it. An administrator can, with `--message-queue {} --namespace {}`",
                 self.name,
                 self.namespace
             );
         };
-        let session = self.open()?;
-        let mut process = Process::new(std::env::current_exe()?);
-        process.arg0("warren").arg(command).args(arguments);
-        process.arg(format!("--url=http://{}", session.forward.address));
-        if *names_queue {
-            process.arg(format!("--vhost={}", session.vhost));
-        }
-        let status = process.env(TOKEN_VARIABLE, &session.token).status()?;
-        Ok(exit_code(status))
+        self.open()?.run(command, arguments, *needs_vhost)
     }
 
     /// Gets a token, and forwards a port to the management API.
-    pub(super) fn open(&self) -> anyhow::Result<TenantSession> {
+    pub(super) fn open(&self) -> anyhow::Result<Session> {
         let accesses = self.kubectl.get(&["queueaccesses.warrenmq.dev"])?;
         let access = self.management_access(&accesses)?;
         let account = text(&access["spec"]["serviceAccount"]);
@@ -85,10 +81,10 @@ impl<'a> SharedBroker<'a> {
             self.kubectl
                 .output(&["create", "token", account, &audience, "--duration=1h"])?;
         let pod = self.start_relay(access)?;
-        Ok(TenantSession {
+        Ok(Session {
             forward: self.kubectl.forward(&pod, RELAY_PORT)?,
             token: token.trim().to_owned(),
-            vhost: text(&access["metadata"]["namespace"]).to_owned(),
+            vhost: Some(text(&access["metadata"]["namespace"]).to_owned()),
         })
     }
 

@@ -3,20 +3,16 @@
 //! A URL ends up in the browser's history and in the process list, so it must not contain the token. The plugin trades the token
 //! for a one-time login code instead, which the UI in turn trades for a session.
 
-use std::process::{Command as Process, ExitCode, Stdio};
+use std::process::{Command as Process, ExitCode};
 
-use anyhow::Context;
 use clap::Args;
 use serde_json::json;
 use warren_contract::session::{CODE_PATH, LoginCode};
 
-use super::tenant::SharedBroker;
-use super::{Kubectl, MISSING, exit_code};
+use super::session::Session;
+use super::{Kubectl, exit_code};
 use crate::management_client::{Call, ManagementClient};
 use crate::{stderr, stdout};
-
-/// The management API's plain HTTP port in a broker pod.
-const MANAGEMENT_PORT: u16 = 15672;
 
 /// How long to wait for a login code.
 const TIMEOUT_SECONDS: u64 = 30;
@@ -31,23 +27,9 @@ pub(super) struct Ui {
 impl Ui {
     /// Forwards a port to the MessageQueue `name` and opens the UI. Runs until the user interrupts it.
     pub(super) fn run(&self, kubectl: &Kubectl, name: &str) -> anyhow::Result<ExitCode> {
-        let (token, mut forward) = if let Some(shared) = SharedBroker::named(kubectl, name) {
-            let session = shared.open()?;
-            (session.token, session.forward)
-        } else {
-            let output = kubectl
-                .exec(name, false)
-                .arg("token")
-                .stderr(Stdio::inherit())
-                .output()
-                .context(MISSING)?;
-            if !output.status.success() {
-                return Ok(exit_code(output.status));
-            }
-            let token = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-            let forward = kubectl.forward(&format!("statefulset/{name}"), MANAGEMENT_PORT)?;
-            (token, forward)
-        };
+        let Session {
+            token, mut forward, ..
+        } = Session::open(kubectl, name)?;
         let code = request_login_code(&forward.address, token)?;
         let url = format!("http://{}/#code={code}", forward.address);
         if self.print || !open_browser(&url) {

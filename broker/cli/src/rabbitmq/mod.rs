@@ -51,7 +51,7 @@ Exit codes: 0 success, 64 usage, 65 wrong password or unknown queue, 67 unknown 
 
 /// RabbitMQ-compatible commands for the node on this host.
 #[derive(Debug, Parser)]
-#[command(name = CONTROL[0], version = RABBITMQ_VERSION, arg_required_else_help = true, after_help = EXAMPLES)]
+#[command(name = CONTROL[0], color = clap::ColorChoice::Never, version = RABBITMQ_VERSION, arg_required_else_help = true, after_help = EXAMPLES)]
 struct Control {
     #[command(flatten)]
     flags: Flags,

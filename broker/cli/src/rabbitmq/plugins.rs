@@ -11,7 +11,7 @@ use crate::error::CommandError;
 
 /// Show which RabbitMQ plugins' features are built in. Plugins cannot be added or removed.
 #[derive(Debug, Parser)]
-#[command(name = "rabbitmq-plugins", version = RABBITMQ_VERSION, arg_required_else_help = true)]
+#[command(name = "rabbitmq-plugins", color = clap::ColorChoice::Never, version = RABBITMQ_VERSION, arg_required_else_help = true)]
 pub(super) struct Plugins {
     #[command(flatten)]
     flags: Flags,

@@ -11,6 +11,7 @@ use clap::builder::NonEmptyStringValueParser;
 
 use super::messages::{Amount, QueueName};
 use super::names::ObjectName;
+use super::selection::{Action, Filter};
 use crate::error::CommandError;
 use crate::management_client::ManagementClient;
 use crate::stdout;
@@ -19,6 +20,7 @@ pub(super) const EXAMPLES: &str = "\
 Examples:
   warren move orders orders.old --count 1000
   warren move orders orders.new --all
+  warren move orders.dead orders.parked --header tenant=acme
   warren move orders --to amqps://app:secret@other:5671 --to-ca ca.pem
   warren move orders --type quorum --argument x-delivery-limit=50
 
@@ -43,29 +45,31 @@ pub struct Move {
     /// Destination queue. With --to, defaults to the source queue's name.
     #[arg(required_unless_present_any = ["to", "queue_type", "arguments"], value_parser = NonEmptyStringValueParser::new())]
     destination: Option<String>,
-    /// Maximum number of messages to move.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
-    count: u64,
+    /// Maximum number of messages to move. Default: 1, or all that match a filter.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    count: Option<u64>,
     /// Move all messages currently in the queue.
     #[arg(long, conflicts_with = "count")]
     all: bool,
     /// Move all messages to the broker at this AMQP URI (with credentials), or - to read the URI from standard input. First
     /// make sure that the destination queue has no length limit that drops messages.
-    #[arg(long, value_name = "URI", conflicts_with = "count")]
+    #[arg(long, value_name = "URI", conflicts_with_all = ["count", "Filter"])]
     to: Option<String>,
     /// CA bundle (PEM) for verifying the other broker. Default: the system trust store.
     #[arg(long, value_name = "FILE", requires = "to")]
     to_ca: Option<PathBuf>,
     /// Change the queue's type to classic, quorum or stream.
-    #[arg(long = "type", value_name = "TYPE", conflicts_with_all = ["destination", "count", "all", "to"])]
+    #[arg(long = "type", value_name = "TYPE", conflicts_with_all = ["destination", "count", "all", "to", "Filter"])]
     queue_type: Option<String>,
     /// Set a queue argument, such as x-max-length=5. Use the value null to remove one.
-    #[arg(long = "argument", value_name = "NAME=VALUE", conflicts_with_all = ["destination", "count", "all", "to"])]
+    #[arg(long = "argument", value_name = "NAME=VALUE", conflicts_with_all = ["destination", "count", "all", "to", "Filter"])]
     arguments: Vec<String>,
     /// Confirm that nothing is publishing to the queue. Required if it has an ordering key, a single active consumer, or a length
     /// limit that drops messages.
     #[arg(long)]
     publishers_are_stopped: bool,
+    #[command(flatten)]
+    filter: Filter,
     #[command(flatten)]
     client: ManagementClient,
 }
@@ -103,6 +107,10 @@ impl Move {
         }
         // Look the destination up first, so that a typo gets a "did you mean" hint.
         ObjectName::queue(&queue.vhost, destination).read(client, PURPOSE)?;
+        if !self.filter.is_empty() {
+            let matches = self.filter.find(queue, client, self.count)?;
+            return Ok(queue.act_on(client, Action::MoveTo(destination), &matches.ids)?);
+        }
         let amount = Amount::of_flags(self.all, self.count);
         queue.move_messages(client, amount, |count| {
             queue.move_to(client, destination, count)

@@ -10,6 +10,7 @@ use super::{INTERVAL, Move, PURPOSE, print, shovel};
 use crate::commands::messages::{QueueName, REQUEST_MESSAGES, describe_remaining};
 use crate::error::CommandError;
 use crate::management_client::{Call, MANAGEMENT, ManagementClient};
+use crate::progress::Progress;
 use crate::stderr;
 
 const QUEUE_TYPE: &str = "x-queue-type";
@@ -94,17 +95,19 @@ fn move_and_delete(
     destination: &str,
     client: &ManagementClient,
 ) -> Result<(), CommandError> {
+    let progress = Progress::start("moving");
     let mut has_explained_wait = false;
     while !delete_if_empty(old, client)? {
         let state = old.name().read(client, PURPOSE)?;
+        progress.set_remaining(state["messages"].as_u64().unwrap_or_default());
         let has_consumers = state["consumers"] != 0;
         if !has_consumers && old.move_to(client, destination, REQUEST_MESSAGES)? > 0 {
             continue;
         }
         if !has_explained_wait && state["messages"] != 0 {
-            stderr::print_line(&format!("waiting: {}", describe_remaining(&state)));
+            progress.print_line(&format!("waiting: {}", describe_remaining(&state)));
             if has_consumers {
-                stderr::print_line(
+                progress.print_line(
                     "the old queue's consumers get no new messages until it is empty. If they keep requeueing the same \
                      messages, close their connections",
                 );

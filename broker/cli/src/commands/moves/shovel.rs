@@ -16,6 +16,7 @@ use crate::management_client::{
     ADMINISTRATOR, Call, ManagementClient, encode, json as response_json,
 };
 use crate::output::plural;
+use crate::progress::Progress;
 use crate::stderr;
 
 /// Moves all messages of the queue `source` to the broker at `uri`.
@@ -211,15 +212,19 @@ fn run_shovel(
 
 /// Waits until the shovel finishes or the queue is empty. Returns the reason if the shovel failed.
 fn wait(queue: &QueueName, client: &ManagementClient) -> Result<Option<String>, CommandError> {
+    let progress = Progress::start("moving");
     let mut was_blocked = false;
     while let Some(shovel) = find(queue, client)? {
         let reason = shovel["reason"].as_str().unwrap_or_default();
         match shovel["state"].as_str().unwrap_or_default() {
             "terminated" => return Ok(Some(reason.to_owned())),
             // The shovel would wait forever for messages that expired or went to another consumer.
-            "running" if !has_deliverable_messages(queue, client)? => break,
+            "running" => match deliverable_messages(queue, client)? {
+                0 => break,
+                remaining => progress.set_remaining(remaining),
+            },
             "blocked" if !was_blocked => {
-                stderr::print_line(&format!("the move is blocked: {reason}"));
+                progress.print_line(&format!("the move is blocked: {reason}"));
                 was_blocked = true;
             }
             _ => {}
@@ -229,13 +234,11 @@ fn wait(queue: &QueueName, client: &ManagementClient) -> Result<Option<String>, 
     Ok(None)
 }
 
-/// Returns whether the queue has any messages other than dead letters in transit.
-fn has_deliverable_messages(
-    queue: &QueueName,
-    client: &ManagementClient,
-) -> Result<bool, CommandError> {
+/// Returns the number of messages in the queue, not counting dead letters in transit.
+fn deliverable_messages(queue: &QueueName, client: &ManagementClient) -> Result<u64, CommandError> {
     let state = queue.read_with_counts(client)?;
-    Ok(state["messages"] != state["messages_dlx"])
+    let count = |field: &str| state[field].as_u64().unwrap_or_default();
+    Ok(count("messages").saturating_sub(count("messages_dlx")))
 }
 
 /// Fails if the shovel quarantined messages that the destination rejected.

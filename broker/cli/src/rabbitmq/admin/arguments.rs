@@ -30,7 +30,7 @@ Examples:
 
 /// Manage a broker with the commands of RabbitMQ's rabbitmqadmin.
 #[derive(Debug, Parser)]
-#[command(name = NAME, version = RABBITMQ_VERSION, disable_version_flag = true, arg_required_else_help = true, after_help = EXAMPLES)]
+#[command(name = NAME, color = clap::ColorChoice::Never, version = RABBITMQ_VERSION, disable_version_flag = true, arg_required_else_help = true, after_help = EXAMPLES)]
 struct CommandLine {
     /// The command with its fields.
     #[arg(value_name = "COMMAND", required = true)]
@@ -44,7 +44,7 @@ struct CommandLine {
 
 /// The commands of rabbitmqadmin. `rabbitmqadmin --help` lists the options for the connection and the output.
 #[derive(Debug, Parser)]
-#[command(name = NAME, bin_name = NAME, no_binary_name = true)]
+#[command(name = NAME, color = clap::ColorChoice::Never, bin_name = NAME, no_binary_name = true)]
 struct Words {
     /// Virtual host.
     #[arg(short = 'V', long, global = true)]
