@@ -879,7 +879,7 @@ async fn operator_policy_cannot_drop_the_messages_of_a_tenant() -> Result<()> {
         match managed.request_by_user(Method::PUT, &path, policy).await {
             Ok(_) => assert!(!is_refused, "{definition}"),
             Err(error) => assert!(
-                is_refused && error.to_string().contains("would drop messages"),
+                is_refused && error.to_string().contains("would drop a tenant"),
                 "{error}"
             ),
         }
