@@ -506,6 +506,7 @@ impl<S: ClientStream> Connection<S> {
             accounting,
             lease,
             is_farewell,
+            read_turn,
             ..
         } = self;
         let bytes = next_output(paged, &mut output.frames);
@@ -520,7 +521,11 @@ impl<S: ClientStream> Connection<S> {
             }
             let reading = max_bytes
                 .map(|max_bytes| (&partial[*taken..], max_bytes.min(accounting.read_bytes())));
-            socket.poll(bytes, reading, context).map(WakeReason::Socket)
+            let event = socket.poll(bytes, reading, context);
+            if event.is_pending() && reading.is_some() {
+                read_turn.record_wait();
+            }
+            event.map(WakeReason::Socket)
         };
         tokio::select! {
             wake = poll_fn(poll_socket) => wake,

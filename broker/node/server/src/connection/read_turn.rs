@@ -10,7 +10,7 @@ use warren_platform::limits::READ_BYTES;
 /// so yielding after every read costs throughput.
 const TURN_BYTES: usize = 2 * READ_BYTES;
 
-/// The bytes that a connection has read since it last yielded.
+/// The bytes that a connection has read since it last yielded or waited for input.
 #[derive(Debug, Default)]
 pub(super) struct ReadTurn {
     bytes: usize,
@@ -19,6 +19,15 @@ pub(super) struct ReadTurn {
 impl ReadTurn {
     pub(super) fn record_read(&mut self, bytes: usize) {
         self.bytes += bytes;
+    }
+
+    /// Starts a new turn because the socket has no input, so Tokio polls for I/O readiness before
+    /// the next read anyway.
+    ///
+    /// Otherwise short bursts would add up to a yield in the middle of one. That splits a
+    /// publisher's confirm window in two, and from then on each half needs its own disk sync.
+    pub(super) fn record_wait(&mut self) {
+        self.bytes = 0;
     }
 
     /// Yields once [`TURN_BYTES`] have been read. Tokio polls for I/O readiness before
@@ -63,5 +72,17 @@ mod tests {
             turn.yield_if_over().now_or_never().is_none()
         });
         assert!(yields.eq([4, 8]));
+    }
+
+    #[tokio::test]
+    async fn bursts_shorter_than_a_turn_are_not_split() {
+        let mut turn = ReadTurn::default();
+        for _burst in 0..4 {
+            for bytes in [READ_BYTES, READ_BYTES / 2] {
+                turn.record_read(bytes);
+                assert!(turn.yield_if_over().now_or_never().is_some());
+            }
+            turn.record_wait();
+        }
     }
 }
