@@ -152,31 +152,48 @@ impl Budget {
     /// Returns where `class` stands.
     #[inline]
     pub fn usage(&self, class: Class) -> Usage {
+        let [usage] = self.usages([class]);
+        usage
+    }
+
+    /// Returns where each of `classes` stands. This is cheaper than asking for them one by one.
+    #[inline]
+    pub fn usages<const N: usize>(&self, classes: [Class; N]) -> [Usage; N] {
         let level = self.level();
-        let limits = class.limits();
         let (allocated, in_advance) = self.charges();
         let growth = allocated.saturating_sub(self.measured_charges.load(Relaxed));
         let headroom = |threshold: u64, used: u64| {
             threshold.cast_signed() - (used + growth + in_advance).cast_signed()
         };
         let until_full = headroom(level.full(), level.used());
-        // Negative if the node is already beyond what this class may fill.
-        let free = match limits.priority {
-            Priority::Low => headroom(level.hard_stop(), level.committed()),
-            Priority::Normal => {
-                until_full.min(headroom(level.hard_stop(), level.in_use + level.sockets))
+        classes.map(|class| {
+            let limits = class.limits();
+            // Negative if the node is already beyond what this class may fill.
+            let free = match limits.priority {
+                Priority::Low => headroom(level.hard_stop(), level.committed()),
+                Priority::Normal => {
+                    until_full.min(headroom(level.hard_stop(), level.in_use + level.sockets))
+                }
+                Priority::High => until_full,
+            };
+            let charged = self.node.charged(class);
+            let ceiling = level.share(limits.ceiling);
+            let available = charged.saturating_add_signed(free);
+            Usage {
+                charged,
+                capacity: available.max(level.share(limits.guaranteed)).min(ceiling),
+                ceiling,
+                free: free.max(0).cast_unsigned(),
             }
-            Priority::High => until_full,
-        };
-        let charged = self.node.charged(class);
-        let ceiling = level.share(limits.ceiling);
-        let available = charged.saturating_add_signed(free);
-        Usage {
-            charged,
-            capacity: available.max(level.share(limits.guaranteed)).min(ceiling),
-            ceiling,
-            free: free.max(0).cast_unsigned(),
-        }
+        })
+    }
+
+    /// Returns whether `class` holds more than it may. Connections ask several times per read, so
+    /// this skips computing the capacity while the class is within its guaranteed share.
+    #[inline]
+    pub fn is_exceeded(&self, class: Class) -> bool {
+        let guaranteed = self.level().share(class.limits().guaranteed);
+        self.node.charged(class) > guaranteed && self.usage(class).is_exceeded()
     }
 
     /// Charges `bytes` to the node if the class [admits](Usage::admits) them.

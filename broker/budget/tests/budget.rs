@@ -99,6 +99,7 @@ fn shares_follow_a_new_limit() {
     assert!(!budget.usage(Class::Output).is_exceeded());
     budget.set_level(MemoryLevel::empty(LIMIT / 2));
     assert!(budget.usage(Class::Output).is_exceeded());
+    assert!(budget.is_exceeded(Class::Output));
 }
 
 #[derive(Debug, Clone)]
@@ -145,6 +146,9 @@ proptest! {
             }
             prop_assert!(allocated(&held) <= LIMIT);
             prop_assert_eq!(budget.node().total(), allocated(&held) - backlog);
+            for class in Class::ALL {
+                prop_assert_eq!(budget.is_exceeded(class), budget.usage(class).is_exceeded());
+            }
             for vhost in 0..3 {
                 for class in Class::ALL {
                     let own = held.iter().filter(|it| (it.0, it.1) == (vhost, class));

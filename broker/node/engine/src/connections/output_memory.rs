@@ -59,6 +59,10 @@ impl OutputMemory {
 
     /// Returns whether output is so far above the soft limit that replies have to be held back too.
     pub fn is_exceeded(&self) -> bool {
+        // Every read asks, and usually no output is waiting.
+        if self.0.node().charged(Class::Output) == 0 {
+            return false;
+        }
         let usage = self.usage();
         usage.charged > soft_limit(usage) / 4 * 5
     }

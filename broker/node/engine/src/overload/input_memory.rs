@@ -17,15 +17,19 @@ use crate::limits::{FULL_READ_BYTES, INPUT_SEARCH_INTERVAL, READ_BYTES_MIN};
 /// Returns the maximum size of one read. Thousands of clients may send at once, so each gets only a
 /// fraction of the remaining memory.
 pub fn read_bytes(budget: &Budget) -> usize {
-    let incomplete = budget.usage(Class::IncompleteInput);
+    let [incomplete, unprocessed, publishes] = budget.usages([
+        Class::IncompleteInput,
+        Class::UnprocessedInput,
+        Class::Publishes,
+    ]);
     if incomplete.is_exceeded() {
         // Keep this tiny, since every connection gets one more read before it is paused.
         return FULL_READ_BYTES;
     }
     let room = incomplete
         .room()
-        .min(budget.usage(Class::UnprocessedInput).room())
-        .min(budget.usage(Class::Publishes).room());
+        .min(unprocessed.room())
+        .min(publishes.room());
     let bytes = usize::try_from(room / 8).unwrap_or(READ_BYTES);
     bytes.clamp(READ_BYTES_MIN, READ_BYTES)
 }
@@ -40,11 +44,13 @@ impl InputEviction {
     /// Closes connections if incomplete input exceeds its capacity. Returns true if so, in which case
     /// the caller should wait for them to release their memory.
     pub fn evict_if_exceeded(&self, budget: &Budget, connections: &Connections) -> bool {
-        let usage = budget.usage(Class::IncompleteInput);
-        if usage.is_exceeded() && self.is_search_due() {
-            close_largest(usage.capacity, connections);
+        if !budget.is_exceeded(Class::IncompleteInput) {
+            return false;
         }
-        usage.is_exceeded()
+        if self.is_search_due() {
+            close_largest(budget.usage(Class::IncompleteInput).capacity, connections);
+        }
+        true
     }
 
     /// Rate-limits the search, which visits every connection and may be requested by thousands of

@@ -123,11 +123,7 @@ impl ConnectionAccounting {
     /// Returns whether the client must wait because in-transit publishes are over budget.
     /// Low-volume publishers are exempt.
     pub(super) fn waits_for_publishes(&self) -> bool {
-        self.server
-            .alarms
-            .budget
-            .usage(Class::Publishes)
-            .is_exceeded()
+        self.server.alarms.budget.is_exceeded(Class::Publishes)
             && self.publish_volume.is_some()
             && !self.is_low_volume_user()
     }
