@@ -66,7 +66,7 @@ impl Message {
 
     /// Extracts the message from the publish at offset `from` in `commands`. The exchange name must
     /// already have been validated.
-    #[inline]
+    #[inline(always)]
     pub fn within(commands: &Bytes, from: usize, publish: &Publish<'_>) -> Self {
         let message = publish.message();
         Self {

@@ -79,6 +79,7 @@ impl PlacedParts {
 
     /// Adds `part` up to the end of the publish at offset `from`. If `arrival_ms` is `None`, the
     /// existing arrival time is kept.
+    #[inline(always)]
     fn add_publish(
         &mut self,
         part: &Bytes,
@@ -111,6 +112,7 @@ impl PlacedParts {
         self.added = 0;
     }
 
+    #[inline(always)]
     fn add(&mut self, part: &Bytes, range: Range<usize>) {
         if range.len() <= COPIED_MAX {
             self.copied.extend_from_slice(&part[range]);

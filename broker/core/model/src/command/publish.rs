@@ -213,7 +213,7 @@ pub struct PublishHead<'a> {
 
 impl PublishHead<'_> {
     /// Appends the head of a publish addressed to `queues`.
-    #[inline]
+    #[inline(always)]
     pub fn encode(&self, queues: impl Iterator<Item = QueueId>, out: &mut Vec<u8>) {
         let extensions = self.attributes.extensions;
         let attribute_flags = self.attributes.flags();
@@ -316,22 +316,44 @@ fn take_link(bytes: &mut &[u8], body_len: u32) -> Result<Location, EntryError> {
     Ok(stored)
 }
 
-#[inline]
+#[inline(always)]
 fn take_len(bytes: &mut &[u8]) -> Result<u32, EntryError> {
     // Each message has four lengths, and nearly all of them fit into one or two bytes.
     let (len, rest) = match *bytes {
         [len @ ..0x80, rest @ ..] => (u32::from(*len), rest),
         [low, high @ ..0x80, rest @ ..] => (u32::from(low & 0x7f) | u32::from(*high) << 7, rest),
-        _ => return take_long_len(bytes),
+        _ => split_long_len(bytes)?,
     };
     *bytes = rest;
     Ok(len)
 }
 
 #[cold]
-fn take_long_len(bytes: &mut &[u8]) -> Result<u32, EntryError> {
-    let len = take_varint(bytes).ok_or(EntryError::Truncated)?;
-    u32::try_from(len).map_err(|_| EntryError::Message)
+fn split_long_len(mut bytes: &[u8]) -> Result<(u32, &[u8]), EntryError> {
+    let len = take_varint(&mut bytes).ok_or(EntryError::Truncated)?;
+    let len = u32::try_from(len).map_err(|_| EntryError::Message)?;
+    Ok((len, bytes))
+}
+
+/// Returns the bytes after the attributes selected by `flags`.
+#[inline(never)]
+fn after_attributes(flags: u8, mut bytes: &[u8]) -> Result<&[u8], EntryError> {
+    Attributes::decode(flags, &mut bytes)?;
+    Ok(bytes)
+}
+
+/// Returns the bytes after the extensions.
+#[inline(never)]
+fn after_extensions(mut bytes: &[u8]) -> Result<&[u8], EntryError> {
+    Extensions::decode(&mut bytes).ok_or(EntryError::Truncated)?;
+    Ok(bytes)
+}
+
+/// Returns the bytes after a link to a message with a body of `body_len` bytes.
+#[inline(never)]
+fn after_link(mut bytes: &[u8], body_len: u32) -> Result<&[u8], EntryError> {
+    take_link(&mut bytes, body_len)?;
+    Ok(bytes)
 }
 
 /// Advances `bytes` by `len`.
@@ -364,8 +386,10 @@ impl<'a> Publish<'a> {
     ///
     /// # Errors
     /// Returns an error if `bytes` starts with another command, is invalid or ends early.
-    #[inline]
+    #[inline(always)]
     pub fn decode(bytes: &'a [u8]) -> Result<Self, EntryError> {
+        // A persistent message is decoded three times on its way to a consumer. The optional parts
+        // have functions of their own, which take `rest` by value so that it stays in registers.
         let mut rest = bytes;
         let [kind, flags, attributes, exchange_len] = take(&mut rest)?;
         if kind != PUBLISH {
@@ -380,7 +404,7 @@ impl<'a> Publish<'a> {
         let queues_start = (bytes.len() - rest.len()) as u8;
         skip(&mut rest, 4 * u64::from(queue_count))?;
         if attributes != 0 {
-            Attributes::decode(attributes, &mut rest)?;
+            rest = after_attributes(attributes, rest)?;
         }
         let message_start = bytes.len() - rest.len();
         let before_body =
@@ -388,12 +412,10 @@ impl<'a> Publish<'a> {
         match flags & !HAS_TRAILER {
             0 => skip(&mut rest, before_body + u64::from(body_len))?,
             HAS_EXTENSIONS => {
-                Extensions::decode(&mut rest).ok_or(EntryError::Truncated)?;
+                rest = after_extensions(rest)?;
                 skip(&mut rest, before_body + u64::from(body_len))?;
             }
-            IS_LINK if before_body == 0 => {
-                take_link(&mut rest, body_len)?;
-            }
+            IS_LINK if before_body == 0 => rest = after_link(rest, body_len)?,
             _ => return Err(EntryError::Message),
         }
         if flags & HAS_TRAILER != 0 {
