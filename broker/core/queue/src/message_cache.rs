@@ -52,13 +52,11 @@ impl MessageCache {
     }
 
     fn find(&mut self, location: Location) -> Option<(&Bytes, usize)> {
-        // Consumers read messages in order, so try the neighbours first.
-        let at = [self.last, self.last + 1]
-            .into_iter()
-            .find(|at| self.has(*at, location))
-            .unwrap_or_else(|| self.search(location));
-        self.last = at;
-        let (batch, commands) = self.batches.get(at)?;
+        // Consumers read messages in order, so most lookups hit the same batch as the last one.
+        if !self.has(self.last, location) {
+            self.last = self.search(location)?;
+        }
+        let (batch, commands) = self.batches.get(self.last)?;
         Some((commands, batch.offset_of(location)? as usize))
     }
 
@@ -69,11 +67,17 @@ impl MessageCache {
     }
 
     /// Returns the index of the last batch that starts at or before `location`.
-    fn search(&self, location: Location) -> usize {
+    fn search(&self, location: Location) -> Option<usize> {
         let start = (location.segment, location.offset);
-        self.batches
-            .partition_point(|(batch, _)| (batch.segment, batch.offset) <= start)
-            .saturating_sub(1)
+        let is_before = |(batch, _): &(Location, Bytes)| (batch.segment, batch.offset) <= start;
+        // A backlog is older than the whole cache, and would otherwise cost a search per message.
+        if !is_before(self.batches.front()?) {
+            return None;
+        }
+        if self.has(self.last + 1, location) {
+            return Some(self.last + 1);
+        }
+        self.batches.partition_point(is_before).checked_sub(1)
     }
 }
 
