@@ -245,7 +245,7 @@ impl Session {
 /// there were. Only the default exchange supports direct replies.
 #[cold]
 pub(super) fn send_replies<'k>(
-    parts: Parts<'k>,
+    parts: &Parts<'k>,
     vhost: &Arc<str>,
     further_keys: impl Iterator<Item = &'k [u8]>,
     out: &mut SessionOutput,
@@ -276,7 +276,7 @@ pub(super) fn send_replies<'k>(
 }
 
 /// Builds a message in the same encoding that queues use.
-fn message(parts: Parts<'_>) -> Option<Message> {
+fn message(parts: &Parts<'_>) -> Option<Message> {
     let mut command = Vec::new();
     parts.encode(core::iter::empty(), &mut command);
     Message::from_publish(Bytes::from(command)).ok()

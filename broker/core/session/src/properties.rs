@@ -113,7 +113,7 @@ impl<'a> CheckedProperties<'a> {
     }
 
     /// Returns the attributes that the queues in `routes` need.
-    #[inline]
+    #[inline(always)]
     pub(super) fn attributes_for(&self, routes: &Routes) -> Attributes<'a> {
         let attributes = Attributes {
             expiration: self.expiration,
@@ -180,7 +180,7 @@ fn was_rejected(headers: Table<'_>) -> bool {
 ///
 /// A message that has been in a queue before (`is_moved`) gets no deduplication key. Otherwise,
 /// moving it back to that queue would drop the only copy as a duplicate.
-#[cold]
+#[inline(always)]
 pub(crate) fn attributes_for<'a>(
     routes: &Routes,
     attributes: Attributes<'a>,

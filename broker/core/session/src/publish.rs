@@ -479,7 +479,7 @@ impl Session {
     }
 
     /// Publishes a complete message. An error leaves the session unchanged.
-    #[inline]
+    #[inline(always)]
     fn published(
         &mut self,
         published: PublishedMessage<'_>,
@@ -574,7 +574,7 @@ impl Session {
 
     /// Routes a message and sends it to its shards. In a transaction, the message waits for
     /// `tx.commit`.
-    #[inline]
+    #[inline(always)]
     fn route_with(
         &mut self,
         options: PublishOptions<'_>,
@@ -754,7 +754,7 @@ impl<'a> PublishedMessage<'a> {
 
     /// Sends the message to its queues' shards and to any direct reply consumers, or returns or
     /// drops it if it is unroutable. Returns the number of publish batches it was added to.
-    #[inline]
+    #[inline(always)]
     pub(super) fn enqueue(
         self,
         content: &CheckedProperties<'_>,
@@ -785,13 +785,7 @@ impl<'a> PublishedMessage<'a> {
             extensions,
             ..content.attributes_for(routes)
         };
-        let parts = Parts {
-            exchange,
-            routing_key,
-            header,
-            body,
-            attributes,
-        };
+        let parts = Parts::new(exchange, routing_key, header, body, attributes);
         counters.published += 1;
         let head_len = exchange.len() + routing_key.len() + header.len();
         out.counts.received(head_len, body.len());
@@ -799,7 +793,7 @@ impl<'a> PublishedMessage<'a> {
         out.counts.routed_bytes += self.len() * routes.own_len() as u64;
         let may_reply = routes.is_empty() || content.has_copies();
         let replies = if may_reply {
-            send_replies(parts, vhost, content.further_keys(), out)
+            send_replies(&parts, vhost, content.further_keys(), out)
         } else {
             0
         };
@@ -809,13 +803,13 @@ impl<'a> PublishedMessage<'a> {
             }
             if mandatory {
                 counters.returned += 1;
-                return_to_publisher(channel, parts, frame_max, out);
+                return_to_publisher(channel, &parts, frame_max, out);
             } else {
                 counters.dropped += 1;
                 out.counts.unroutable_dropped += 1;
             }
         }
-        let payload = out.shards.payload(parts, routes.len());
+        let payload = out.shards.payload(&parts, routes.len());
         let has_subscribers = routes.own_len() < routes.len();
         // Most messages go to one queue, which needs no grouping by shard and batch kind.
         if let [route] = routes.as_slice()
@@ -868,7 +862,7 @@ fn add_to_batches(
 
 /// Returns an unroutable message to its publisher. `basic.return` precedes the confirm, as in
 /// RabbitMQ.
-fn return_to_publisher(number: u16, parts: Parts<'_>, frame_max: u32, out: &mut SessionOutput) {
+fn return_to_publisher(number: u16, parts: &Parts<'_>, frame_max: u32, out: &mut SessionOutput) {
     out.counts.unroutable_returned += 1;
     let method = basic::Return {
         reply_code: ReplyCode::NoRoute.code(),

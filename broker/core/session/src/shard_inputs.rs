@@ -55,6 +55,25 @@ impl OpenBatch {
     fn size(&self) -> usize {
         self.commands.len() + self.linked_bytes + self.queue_bytes
     }
+
+    /// Appends the finished batch to `inputs`.
+    #[inline(never)]
+    fn close(mut self, inputs: &mut Vec<ShardInput>) {
+        if self.commands.len() < self.commands.capacity() / 2 {
+            // Transient messages keep the buffer alive, so it must not be much larger than its
+            // content.
+            self.commands.shrink_to_fit();
+        }
+        inputs.push(ShardInput::Publish(PublishBatch {
+            logged: self.kind == BatchKind::Logged,
+            commands: Bytes::from(self.commands),
+            linked: self.linked,
+            queue_bytes: self.queue_bytes,
+            count: self.count,
+            receipts: self.receipts,
+            copies: self.copies,
+        }));
+    }
 }
 
 /// Returns the kind of batch for a publish to a queue.
@@ -82,34 +101,57 @@ pub(crate) fn split_into_batches(
     })
 }
 
-/// Parts of a message before they are encoded.
-#[derive(Debug, Clone, Copy)]
+/// Parts of a message before they are encoded. Pass it by reference: it has over 200 bytes, and
+/// copies of it are a measurable part of a publish.
+#[derive(Debug, Clone)]
 pub(crate) struct Parts<'a> {
+    head: PublishHead<'a>,
     pub(crate) exchange: &'a [u8],
     pub(crate) routing_key: &'a [u8],
     pub(crate) header: &'a [u8],
     pub(crate) body: &'a [u8],
-    pub(crate) attributes: Attributes<'a>,
 }
 
-impl Parts<'_> {
+impl<'a> Parts<'a> {
+    #[inline]
+    pub(crate) fn new(
+        exchange: &'a [u8],
+        routing_key: &'a [u8],
+        header: &'a [u8],
+        body: &'a [u8],
+        attributes: Attributes<'a>,
+    ) -> Self {
+        let head = PublishHead {
+            // The casts are lossless: names come from short strings or stored messages, and the
+            // header and body are bounded by frame-max and the maximum message size.
+            exchange_len: exchange.len() as u8,
+            routing_key_len: routing_key.len() as u16,
+            header_len: header.len() as u32,
+            body_len: body.len() as u32,
+            attributes,
+        };
+        Self {
+            head,
+            exchange,
+            routing_key,
+            header,
+            body,
+        }
+    }
+
+    pub(crate) fn attributes(&self) -> &Attributes<'a> {
+        &self.head.attributes
+    }
+
     /// Total length in bytes without the attributes.
     pub(crate) fn len(&self) -> usize {
         self.exchange.len() + self.routing_key.len() + self.header.len() + self.body.len()
     }
 
     /// Appends a publish command addressed to `queues`.
+    #[inline]
     pub(crate) fn encode(&self, queues: impl Iterator<Item = QueueId>, out: &mut Vec<u8>) {
-        let head = PublishHead {
-            // The casts are lossless: names come from short strings or stored messages, and the
-            // header and body are bounded by frame-max and the maximum message size.
-            exchange_len: self.exchange.len() as u8,
-            routing_key_len: self.routing_key.len() as u16,
-            header_len: self.header.len() as u32,
-            body_len: self.body.len() as u32,
-            attributes: self.attributes,
-        };
-        head.encode(queues, out);
+        self.head.encode(queues, out);
         out.extend_from_slice(self.exchange);
         out.extend_from_slice(self.routing_key);
         out.extend_from_slice(self.header);
@@ -120,7 +162,7 @@ impl Parts<'_> {
 /// A message ready to be added to the publish batch of each target shard.
 #[derive(Debug)]
 pub(crate) struct Payload<'a> {
-    parts: Parts<'a>,
+    parts: &'a Parts<'a>,
     /// Set if the shards get links instead of copies.
     shared: Option<SharedMessage>,
     /// See [`bytes_per_queue`].
@@ -150,7 +192,7 @@ impl ShardInputs {
     /// Prepares a message routed to `queues` queues in total. Pass the result to [`Self::publish`]
     /// for each target shard.
     #[inline]
-    pub(crate) fn payload<'a>(&mut self, parts: Parts<'a>, queues: usize) -> Payload<'a> {
+    pub(crate) fn payload<'a>(&mut self, parts: &'a Parts<'a>, queues: usize) -> Payload<'a> {
         let shared = if is_shared(parts.len(), queues) {
             self.share(parts)
         } else {
@@ -159,14 +201,15 @@ impl ShardInputs {
         Payload {
             parts,
             shared,
-            bytes_per_queue: bytes_per_queue(parts.attributes.priority, queues),
+            bytes_per_queue: bytes_per_queue(parts.attributes().priority, queues),
         }
     }
 
     #[inline(never)]
-    fn share(&mut self, mut parts: Parts<'_>) -> Option<SharedMessage> {
+    fn share(&mut self, parts: &Parts<'_>) -> Option<SharedMessage> {
         // The publish number goes in the links, not in the stored message.
-        parts.attributes.number = None;
+        let mut parts = parts.clone();
+        parts.head.attributes.number = None;
         let mut command = Vec::with_capacity(parts.len() + COMMAND_OVERHEAD);
         parts.encode(core::iter::empty(), &mut command);
         add_checksum(&mut command, 0);
@@ -205,6 +248,7 @@ impl ShardInputs {
     }
 
     /// Adds a publish to `queues` of `shard`.
+    #[inline(always)]
     pub(crate) fn publish(
         &mut self,
         shard: ShardId,
@@ -221,7 +265,7 @@ impl ShardInputs {
         // The encoder consumes the iterator, so count the queues as it goes.
         let queues = queues.inspect(|_| queue_bytes += payload.bytes_per_queue);
         if let Some(shared) = shared {
-            shared.encode_link(parts.attributes, queues, &mut batch.commands);
+            shared.encode_link(*parts.attributes(), queues, &mut batch.commands);
             batch.linked.push(shared.clone());
             batch.linked_bytes += shared.size();
         } else {
@@ -315,26 +359,28 @@ impl ShardInputs {
             .get(self.last)
             .is_none_or(|list| list.shard != shard)
         {
-            self.last = self
-                .lists
-                .iter()
-                .position(|list| list.shard == shard)
-                .unwrap_or_else(|| {
-                    self.lists.push(InputList {
-                        shard,
-                        inputs: Vec::new(),
-                        open: None,
-                    });
-                    self.lists.len() - 1
-                });
+            self.last = self.find_or_add_list(shard);
         }
         &mut self.lists[self.last]
+    }
+
+    #[inline(never)]
+    fn find_or_add_list(&mut self, shard: ShardId) -> usize {
+        if let Some(index) = self.lists.iter().position(|list| list.shard == shard) {
+            return index;
+        }
+        self.lists.push(InputList {
+            shard,
+            inputs: Vec::new(),
+            open: None,
+        });
+        self.lists.len() - 1
     }
 }
 
 impl InputList {
     /// Returns the open batch, or a new one if the kind differs or the batch is full.
-    #[inline]
+    #[inline(always)]
     fn batch(&mut self, kind: BatchKind, capacity: usize) -> &mut OpenBatch {
         if self
             .open
@@ -355,34 +401,10 @@ impl InputList {
         })
     }
 
+    #[inline]
     fn close_batch(&mut self) {
-        if let Some(OpenBatch {
-            kind,
-            mut commands,
-            linked,
-            queue_bytes,
-            count,
-            receipts,
-            copies,
-            ..
-        }) = self.open.take()
-        {
-            if commands.len() < commands.capacity() / 2 {
-                // Transient messages keep the buffer alive, so it must not be much larger than its
-                // content.
-                commands.shrink_to_fit();
-            }
-            let logged = kind == BatchKind::Logged;
-            let batch = PublishBatch {
-                logged,
-                commands: Bytes::from(commands),
-                linked,
-                queue_bytes,
-                count,
-                receipts,
-                copies,
-            };
-            self.inputs.push(ShardInput::Publish(batch));
+        if let Some(batch) = self.open.take() {
+            batch.close(&mut self.inputs);
         }
     }
 

@@ -161,13 +161,13 @@ impl<'a> OutgoingMessage<'a> {
             self.message.exchange()
         };
         let routing_key = self.routing_keys.first().copied().unwrap_or_default();
-        Parts {
-            exchange: exchange.as_bytes(),
+        Parts::new(
+            exchange.as_bytes(),
             routing_key,
-            header: &self.header,
-            body: self.message.body(),
-            attributes: self.attributes(routes),
-        }
+            &self.header,
+            self.message.body(),
+            self.attributes(routes),
+        )
     }
 
     fn properties(&self) -> Properties<'_> {

@@ -212,7 +212,7 @@ impl DeadLetterRouter {
         let persistent = outgoing.is_persistent(context.topology);
         let before = dead_letter.message.size() as u64;
         let after = parts.len() as u64;
-        let per_queue = bytes_per_queue(parts.attributes.priority, targets.len());
+        let per_queue = bytes_per_queue(parts.attributes().priority, targets.len());
         let fanout_bytes = (targets.len() * per_queue) as u64;
         let stored_growth = (after * targets.len() as u64).saturating_sub(before);
         let is_timed = matches!(
@@ -241,7 +241,7 @@ impl DeadLetterRouter {
             InFlight::new(source, dead_letter_target.at_least_once, accepted),
             &targets,
             persistent,
-            parts,
+            &parts,
         );
     }
 
@@ -251,7 +251,7 @@ impl DeadLetterRouter {
         mut in_flight: InFlight,
         targets: &[Route],
         persistent: bool,
-        parts: Parts<'_>,
+        parts: &Parts<'_>,
     ) {
         self.last_in_flight += 1;
         let payload = self.shards.payload(parts, targets.len());
