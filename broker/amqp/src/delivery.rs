@@ -22,7 +22,7 @@ pub struct Content<'a> {
 ///
 /// The method frame is identical to that of [`basic::Deliver::encode`], but is written in a few
 /// large chunks instead of field by field, which cuts the time for a small delivery by a third.
-#[inline]
+#[inline(always)]
 pub fn encode_deliver(
     channel: u16,
     method: &basic::Deliver<'_>,

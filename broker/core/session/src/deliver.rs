@@ -267,7 +267,7 @@ struct Sender<'a> {
 
 impl Sender<'_> {
     /// Sends a message. Returns true if that makes a credit grant due for the consumer.
-    #[inline]
+    #[inline(always)]
     fn send(self, deferred: &DeferredDelivery, out: &mut SessionOutput) -> bool {
         let Self {
             consumer,

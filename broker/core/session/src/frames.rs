@@ -98,6 +98,7 @@ impl Session {
         }
     }
 
+    #[inline(always)]
     fn frame(
         &mut self,
         context: &mut SessionContext<'_>,

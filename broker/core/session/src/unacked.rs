@@ -207,7 +207,7 @@ pub(super) struct Unacked {
 
 impl Unacked {
     /// Adds a delivery. `tag` is larger than all earlier ones.
-    #[inline]
+    #[inline(always)]
     pub(super) fn push(&mut self, tag: u64, held: HeldDelivery) {
         self.len += 1;
         self.consumed += u64::from(held.holder != ReceivedBy::GET);
@@ -441,7 +441,7 @@ impl Unacked {
     }
 
     /// Returns the index of the run and the bit of an unsettled delivery.
-    #[inline]
+    #[inline(always)]
     fn find(&self, tag: u64) -> Option<(usize, u64)> {
         // Clients usually settle their oldest deliveries first.
         let at = match self.runs.get(1) {

@@ -331,6 +331,7 @@ impl BatchedPublish<'_> {
 impl<'a> Iterator for Publishes<'a> {
     type Item = BatchedPublish<'a>;
 
+    #[inline(always)]
     fn next(&mut self) -> Option<BatchedPublish<'a>> {
         let from = self.from;
         let index = self.index;

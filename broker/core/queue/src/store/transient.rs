@@ -67,7 +67,7 @@ impl TransientMessages {
     }
 
     /// Removes and returns the message of the slot at `index`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn remove(&mut self, index: usize, slot: &Slot) -> Option<Body> {
         if slot.has(PAGED) {
             return self.remove_paged(index, slot);
