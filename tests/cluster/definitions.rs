@@ -21,7 +21,7 @@ fn write_definitions(path: &Path, password: &str) -> Result<()> {
 fn expect_password_after_leadership_transfer(cluster: &Cluster, password: &str) -> Result<()> {
     cluster.wait_until_complete()?;
     let last = cluster.leader()?;
-    cluster.command(&["cluster", "hand-over"])?;
+    cluster.command(&["cluster", "transfer-leadership"])?;
     let leader = cluster.node(cluster.leader_after(last)?)?;
     cluster.wait_until_follows(last)?;
     let login = format!("app:{password}");

@@ -175,7 +175,7 @@ fn leader_hands_over_without_a_wait_while_a_node_is_down() -> Result<()> {
     let mut cluster = Cluster::start(3)?;
     let leader = cluster.leader()?;
     cluster.kill(cluster.followers()?[0])?;
-    run_command(&cluster, leader, &["cluster", "hand-over"])?;
+    run_command(&cluster, leader, &["cluster", "transfer-leadership"])?;
     let next = cluster.leader_after(leader)?;
     publish(cluster.node(next)?, "orders", 10)?;
     for node in [leader, next] {

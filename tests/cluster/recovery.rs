@@ -89,8 +89,8 @@ fn running_survivor_reports_the_lost_quorum_and_recovers() -> Result<()> {
     check_refused(&recover(&cluster, 2, &[])?, "has a leader")?;
     check_all_nodes(&cluster, 10)?;
 
-    // The restart after a hand-over must not recover again.
-    cluster.command(&["cluster", "hand-over"])?;
+    // The restart after a leadership transfer must not recover again.
+    cluster.command(&["cluster", "transfer-leadership"])?;
     cluster.leader_after(2)?;
     cluster.wait_until_follows(2)?;
     check_all_nodes(&cluster, 13)?;

@@ -568,7 +568,7 @@ fn drain_fails_if_a_leadership_transfer_takes_the_messages_of_its_client() -> Re
     wait_until(HANG, || {
         Ok(leader.has_logged("draining a client's consumers"))
     })?;
-    cluster.command(&["cluster", "hand-over"])?;
+    cluster.command(&["cluster", "transfer-leadership"])?;
     ensure!(!drain.wait()?.success());
     Ok(())
 }

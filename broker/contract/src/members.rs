@@ -13,7 +13,7 @@ pub const PATH: &str = "/api/warren/members";
 pub const LIMIT_PATH: &str = "/api/warren/members-limit";
 
 /// Transfers leadership.
-pub const LEADERSHIP_TRANSFER_PATH: &str = "/api/warren/hand-over";
+pub const LEADERSHIP_TRANSFER_PATH: &str = "/api/warren/transfer-leadership";
 
 /// A node of the cluster, as the leader sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -53,7 +53,7 @@ pub fn read_definitions(
     match read(config) {
         Err(error) if has_records => {
             let message = format!(
-                "keeping the previous definitions: {error}. To retry, restart the broker, or run `warren cluster hand-over` in a cluster"
+                "keeping the previous definitions: {error}. To retry, restart the broker, or run `warren cluster transfer-leadership` in a cluster"
             );
             problems.set(ProblemKind::DefinitionsIncomplete, message);
             Ok(Definitions::default())
@@ -101,7 +101,7 @@ pub(crate) async fn apply(
         }
         if is_member && version.changed_ms < last.version.changed_ms {
             let message = "this node's definitions file was ignored because the cluster has loaded a newer one; \
-                           copy or `touch` the correct file on every node, then run `warren cluster hand-over`";
+                           copy or `touch` the correct file on every node, then run `warren cluster transfer-leadership`";
             problems.set(ProblemKind::DefinitionsIncomplete, message);
             return;
         }
@@ -154,7 +154,7 @@ impl LastLoad {
         if let Some(error) = &self.error {
             let message = format!(
                 "the definitions file was only partly loaded: {error}. To retry, fix the cause and change the file \
-                 (a blank line is enough), then restart the broker, or run `warren cluster hand-over` in a cluster"
+                 (a blank line is enough), then restart the broker, or run `warren cluster transfer-leadership` in a cluster"
             );
             problems.set(ProblemKind::DefinitionsIncomplete, message);
         }

@@ -178,7 +178,7 @@ fn leadership_transfer_avoids_a_follower_that_is_low_on_space() -> Result<()> {
             Ok((1..3).any(|node| nodes[node]["disk_free_alarm"] == true))
         })?;
         cluster.wait_until_complete()?;
-        cluster.command(&["cluster", "hand-over"])?;
+        cluster.command(&["cluster", "transfer-leadership"])?;
         assert_eq!(cluster.leader_after(leader)?, followers[healthy]);
     }
     Ok(())
@@ -214,7 +214,7 @@ fn leadership_transfer_is_refused_if_no_follower_stores_messages() -> Result<()>
     cluster.member(|member| member["problems"][0]["kind"] == "volume_full")?;
     cluster.kill(followers[1])?;
     cluster.member(|member| member["answers"] == false)?;
-    let output = Broker::command(&["cluster", "hand-over", "--data-dir"])?
+    let output = Broker::command(&["cluster", "transfer-leadership", "--data-dir"])?
         .arg(cluster.directory(cluster.leader()?).path())
         .output()?;
     let refusal = String::from_utf8(output.stderr)?;

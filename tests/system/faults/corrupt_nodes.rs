@@ -438,7 +438,7 @@ fn segments_that_are_replaced_under_running_nodes_lose_no_message() -> Result<()
     // Without the other follower, this one takes over.
     queue.cluster.kill(followers[1])?;
     queue.publish()?;
-    queue.cluster.command(&["cluster", "hand-over"])?;
+    queue.cluster.command(&["cluster", "transfer-leadership"])?;
     queue.cluster.leader_after(leader)?;
     queue.cluster.wait_until_follows(leader)?;
     queue.cluster.start_node(followers[1])?;
@@ -459,7 +459,7 @@ impl ClusterWithQueue {
         let cluster = &self.cluster;
         cluster.wait_until_complete()?;
         let last = cluster.leader()?;
-        cluster.command(&["cluster", "hand-over"])?;
+        cluster.command(&["cluster", "transfer-leadership"])?;
         let leader = cluster.leader_after(last)?;
         cluster.wait_until_follows(last)?;
         cluster.wait_until_complete()?;

@@ -23,8 +23,8 @@ pub enum MembersCommand {
     #[command(after_help = "Example:\n  warren cluster limit 1")]
     Limit(Limit),
     /// Transfer leadership to another node, for example before maintenance. All clients reconnect.
-    #[command(after_help = "Example:\n  warren cluster hand-over")]
-    HandOver(HandOver),
+    #[command(after_help = "Example:\n  warren cluster transfer-leadership")]
+    TransferLeadership(TransferLeadership),
 }
 
 /// The flags of `cluster members`.
@@ -54,9 +54,9 @@ pub struct Limit {
     client: ManagementClient,
 }
 
-/// The flags of `cluster hand-over`.
+/// The flags of `cluster transfer-leadership`.
 #[derive(Debug, Args)]
-pub struct HandOver {
+pub struct TransferLeadership {
     #[command(flatten)]
     client: ManagementClient,
 }
@@ -77,7 +77,7 @@ impl MembersCommand {
                 let body = json!(MembersLimit { value: *nodes }).to_string().into();
                 change(client, what, Method::PUT, LIMIT_PATH, body)
             }
-            Self::HandOver(HandOver { client }) => {
+            Self::TransferLeadership(TransferLeadership { client }) => {
                 let what = "cannot transfer leadership";
 
                 change(

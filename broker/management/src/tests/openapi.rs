@@ -68,7 +68,7 @@ fn operation(route: &Route) -> Operation {
             returns::<drains::DrainProgress>().takes::<drains::DrainRequest>()
         }
         (Delete, "drains/{client}") => no_content(),
-        (Put, "hand-over") => no_content(),
+        (Put, "transfer-leadership") => no_content(),
         (Get, "history") => returns::<history::NodeHistory>().query(&[("since", "integer")]),
         (Get, "members") => returns::<Vec<members::Member>>(),
         (Put, "members-limit") => no_content().takes::<members::MembersLimit>(),

@@ -38,7 +38,7 @@ const CHECKPOINT_CORRUPT: &str = "this node's checkpoint is corrupt, so the node
     fetched the leader's checkpoint. Replace the volume, because it has corrupted stored data";
 
 const REPAIR_FAILED: &str = "this node cannot read messages from its disk, even after a repair. Replace its volume. If the \
-    node is the leader, first run `warren cluster hand-over`, because it has to fetch each affected message from another \
+    node is the leader, first run `warren cluster transfer-leadership`, because it has to fetch each affected message from another \
     node, and new nodes cannot copy its message log";
 
 /// The logs of the other members.

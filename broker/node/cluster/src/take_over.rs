@@ -43,7 +43,7 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 const CORRUPT_COPY_PAUSE: Duration = Duration::from_secs(10);
 
 const COPY_CORRUPT: &str = "the message log copied from the leader is corrupt, so this node is copying it again. If this \
-    keeps happening, run `warren cluster hand-over`. If that helps, replace the previous leader's volume; otherwise, replace \
+    keeps happening, run `warren cluster transfer-leadership`. If that helps, replace the previous leader's volume; otherwise, replace \
     this node's volume";
 
 impl Cluster {

@@ -68,7 +68,7 @@ pub(crate) async fn limit_members(broker: &BrokerApi, limit: i32) -> Result<(), 
 ///
 /// # Errors
 /// No other broker can lead now.
-pub(crate) async fn hand_over(broker: &BrokerApi) -> Result<(), BrokerError> {
+pub(crate) async fn transfer_leadership(broker: &BrokerApi) -> Result<(), BrokerError> {
     check(
         broker
             .call(Method::PUT, LEADERSHIP_TRANSFER_PATH, None)

@@ -23,7 +23,7 @@ use crate::message_queue::resources::{MAX_REPLICAS, Objects};
 use crate::message_queue::status::{Problem, Reason};
 use crate::message_queue::tls::Certificates;
 use crate::message_queue::validate::{Plan, planned_tls};
-use members::{BrokerMember, hand_over, limit_members, read_members, remove_member};
+use members::{BrokerMember, limit_members, read_members, remove_member, transfer_leadership};
 use warren_client::BrokerApi;
 use warren_crds::names::MessageQueueKey;
 use warren_crds::{MessageQueue, Role};
@@ -244,7 +244,9 @@ async fn remove_surplus(
         );
     }
     if surplus.iter().any(|member| member.role == Role::Leader) {
-        hand_over(broker).await.map_err(|error| error.to_string())?;
+        transfer_leadership(broker)
+            .await
+            .map_err(|error| error.to_string())?;
         return Err("waiting for a leadership transfer to one of the remaining brokers".to_owned());
     }
     Ok(kept)

@@ -64,7 +64,7 @@ impl Cluster {
         while self.nodes.len() > size {
             let last = self.nodes.len() - 1;
             if self.leader()? == last {
-                self.command(&["cluster", "hand-over"])?;
+                self.command(&["cluster", "transfer-leadership"])?;
                 self.leader_after(last)?;
                 self.wait_until_complete()?;
             }

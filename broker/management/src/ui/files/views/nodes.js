@@ -28,7 +28,7 @@ export const nodes = {
       user.has('administrator') &&
         actions(
           button('Rename the cluster', () => rename(cluster)),
-          list.length > 1 && button('Change the leader', handOver),
+          list.length > 1 && button('Change the leader', transferLeadership),
         ),
     ),
     problemList(problems),
@@ -140,7 +140,7 @@ function rename(current) {
   });
 }
 
-function handOver() {
+function transferLeadership() {
   ask({
     title: 'Transfer leadership to another node?',
     consequence:
@@ -148,6 +148,6 @@ function handOver() {
     sideEffects: END_OF_CONNECTION,
     action: 'Change the leader',
     isDangerous: true,
-    run: () => send('PUT', 'warren/hand-over').then(() => 'Leadership transfer requested.'),
+    run: () => send('PUT', 'warren/transfer-leadership').then(() => 'Leadership transfer requested.'),
   });
 }
