@@ -347,7 +347,7 @@ fn definitions_can_be_copied_to_another_node() -> Result<()> {
         ),
         (
             r#"{"queues": [{"name": "q", "vhost": "none"}]}"#,
-            "correct the input",
+            "fix the cause",
         ),
     ] {
         std::fs::write(&file, wrong)?;
@@ -364,7 +364,7 @@ fn definitions_can_be_copied_to_another_node() -> Result<()> {
         ensure!(
             result
                 .errors
-                .contains("\nhint: correct the input and try again"),
+                .contains("\nhint: fix the cause and try again"),
             "{}",
             result.errors
         );

@@ -200,6 +200,35 @@ fn has_line(text: &str, start: &str) -> bool {
 }
 
 #[test]
+fn describe_shows_the_busiest_keys_and_their_limit() -> Result<()> {
+    let mut shop = Shop::start()?;
+    shop.client.declare_queue_with("fair", |arguments| {
+        arguments.put("x-fairness-key", "header:tenant");
+        arguments.put("x-max-unacked-per-key", 1);
+    })?;
+    for header in ["tenant=acme", "tenant=acme", "tenant=acme", "other=1"] {
+        shop.output_of(&format!("publish fair --body x --header {header}"))?;
+    }
+    shop.client.consume("fair", false, 10)?;
+    for _ in 0..2 {
+        shop.client.receive_message()?;
+    }
+    let text = shop.output_of("describe queue fair")?;
+    for line in [
+        "Limited by: max-unacked-per-key",
+        "Keys: 2",
+        "acme 2 1 max-unacked-per-key",
+        "(no key) 0 1",
+        "Limits: max-unacked-per-key=1",
+    ] {
+        ensure!(has_line(&text, line), "{line} is not in:\n{text}");
+    }
+    ensure!(text.contains("limit of 1: acme (2)."), "{text}");
+    ensure!(!text.contains("Internal"), "{text}");
+    Ok(())
+}
+
+#[test]
 fn describe_shows_a_queue_and_the_connection_of_its_consumer() -> Result<()> {
     let mut shop = Shop::start()?;
     shop.output_of("create binding amq.topic jobs --routing-key job.*")?;
@@ -284,7 +313,7 @@ fn only_matching_messages_are_replayed_moved_or_discarded() -> Result<()> {
 
     assert_eq!(
         shop.output_of("replay dead --search order-2")?,
-        "moved 1 message\n"
+        "replayed 1 message\n"
     );
     assert_eq!(shop.payloads("peek orders")?, ["order-2"]);
     shop.expect_failure("discard dead --yes", 2, "no filter")?;
@@ -303,6 +332,40 @@ fn only_matching_messages_are_replayed_moved_or_discarded() -> Result<()> {
     shop.output_of("move dead jobs --reason maxlen")?;
     assert_eq!(shop.payloads("peek jobs")?, ["bill-1"]);
     assert_eq!(shop.payloads("peek dead")?, ["order-1"]);
+    Ok(())
+}
+
+#[test]
+fn replay_of_all_gets_past_messages_whose_source_is_gone() -> Result<()> {
+    let shop = Shop::start()?;
+    // More than fit into one request.
+    shop.publish("orders", vec![b"order".to_vec(); 1_100])?;
+    shop.wait_for_depth("dead", 1_100)?;
+    shop.output_of("delete queue orders --yes")?;
+    shop.publish("bills", vec![b"bill".to_vec(); 50])?;
+    shop.wait_for_depth("dead", 1_150)?;
+    shop.output_of("delete policy bills --yes")?;
+
+    let output = shop.expect_failure("replay dead --all", 1, "skipped 1100 messages")?;
+    assert_eq!(output, "replayed 50 messages\n");
+    shop.wait_for_depth("bills", 50)?;
+    shop.wait_for_depth("dead", 1_100)
+}
+
+#[test]
+fn message_that_fails_again_is_replayed_only_once() -> Result<()> {
+    let shop = Shop::start()?;
+    // A replay refuses a destination with a TTL of 0.
+    let policy = json!({"pattern": "orders", "definition": {"message-ttl": 1}});
+    shop.broker.put("/api/policies/%2F/orders", &policy)?;
+    // More than one search step, so that the first ones are back in `dead` before the last step.
+    shop.publish("orders", vec![b"order".to_vec(); 11_000])?;
+    shop.wait_for_depth("dead", 11_000)?;
+    for selection in ["--all", "--reason expired"] {
+        let output = shop.output_of(&format!("replay dead {selection}"))?;
+        assert_eq!(output, "replayed 11000 messages\n", "{selection}");
+        shop.wait_for_depth("dead", 11_000)?;
+    }
     Ok(())
 }
 

@@ -798,7 +798,11 @@ fn full_virtual_host_replays_and_moves_more_than_its_reserve() -> Result<()> {
         let mut left = 30;
         // A request has a time limit.
         while left > 0 {
-            let body = json!({"count": left, "destination": "dead"});
+            let body = if field == "replayed" {
+                json!({"ids": broker.api("/api/warren/queues/team/dead/search")?["ids"]})
+            } else {
+                json!({"count": left, "destination": "dead"})
+            };
             let (_, answer) =
                 request_as("guest:guest", broker.management, "POST", &path, Some(&body))?;
             let moved = answer[field].as_u64().unwrap_or_default();

@@ -612,7 +612,7 @@ impl Server {
             StatusCode::BAD_REQUEST => {
                 // The reason is about the request, so the node's address and the status would only distract.
                 let reason = json["reason"].as_str().map_or(why, str::to_owned);
-                call.error(1, reason, "correct the input and try again")
+                call.error(1, reason, "fix the cause and try again")
             }
             // The node reports these two before it changes anything.
             _ if json["error"] == "blocked" || json["error"] == "busy" => {

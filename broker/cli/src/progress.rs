@@ -1,13 +1,14 @@
 //! Progress bars for long commands. They are drawn on standard error, and only if that is a terminal.
 
+use std::fmt::Write;
 use std::time::Duration;
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::{HumanDuration, ProgressBar, ProgressState, ProgressStyle};
 
 use crate::stderr;
 
 const SPINNER: &str = "{spinner} {msg} ({elapsed})";
-const BAR: &str = "{spinner} {msg} {wide_bar:.cyan} {human_pos}/{human_len} ({eta} left)";
+const BAR: &str = "{spinner} {msg} {wide_bar:.cyan} {human_pos}/{human_len} {time_left}";
 
 /// A spinner that turns into a bar once the amount of work is known. Dropping it erases it.
 #[derive(Debug)]
@@ -27,7 +28,8 @@ impl Progress {
 
     pub(crate) fn set(&self, done: u64, total: u64) {
         if self.0.length().is_none() {
-            self.0.set_style(style(BAR));
+            self.0
+                .set_style(style(BAR).with_key("time_left", time_left));
         }
         self.0.set_length(total);
         self.0.set_position(done.min(total));
@@ -50,6 +52,13 @@ impl Progress {
 impl Drop for Progress {
     fn drop(&mut self) {
         self.0.finish_and_clear();
+    }
+}
+
+/// Writes the estimated time left, once there is a rate to base it on.
+fn time_left(state: &ProgressState, output: &mut dyn Write) {
+    if state.per_sec() > 0.0 {
+        write!(output, "({:#} left)", HumanDuration(state.eta())).ok();
     }
 }
 

@@ -160,16 +160,12 @@ pub struct DeathGroup {
     pub count: u64,
 }
 
-/// Moves dead letters back to the queues that they came from. Set either `ids` or `count`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Moves dead letters back to the queues that they came from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ReplayRequest {
     /// Up to 1,000 message IDs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ids: Option<Vec<String>>,
-    /// The number of messages to take from the head of the queue, from 1 to 1,000.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub count: Option<i64>,
+    pub ids: Vec<String>,
 }
 
 /// Moves messages to the end of another queue. Set either `ids` or `count`.

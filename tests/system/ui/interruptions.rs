@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use anyhow::Result;
+use serde_json::json;
 
 use super::UiSession;
 
@@ -97,8 +98,29 @@ fn interrupted_action_is_reported_after_the_next_login() -> Result<()> {
     ui.log_in("guest")?;
     ui.browser.wait_for("Log out guest")?;
     ui.browser
-        .wait_for("Discard messages from the head of orders?")?;
+        .wait_for("(Discard messages from the head of orders, virtual host /)")?;
     ui.browser.wait_for("may have taken effect")
+}
+
+#[test]
+fn error_is_not_shown_to_the_next_user() -> Result<()> {
+    let mut ui = UiSession::start_logged_out("")?;
+    ui.client.declare_queue("orders", true, false)?;
+    let user = json!({"password": "secret", "tags": "administrator"});
+    ui.broker.put("/api/users/next", &user)?;
+    let (proxy, drops) = start_lossy_proxy(ui.broker.management)?;
+    ui.browser.open(&format!("http://{proxy}/{ORDERS}"))?;
+    ui.log_in("guest")?;
+    ui.pick("Discard messages")?;
+    drops.store(true, Ordering::SeqCst);
+    ui.complete(&[])?;
+    ui.browser.wait_for("may have taken effect")?;
+    ui.browser.run("localStorage.clear(); location.reload()")?;
+    ui.browser.type_into("User", "next")?;
+    ui.browser.type_into("Password", "secret")?;
+    ui.browser.click("Log in")?;
+    ui.browser.wait_for("Log out next")?;
+    ui.browser.wait_at("//body[not(.//*[@class = 'note'])]")
 }
 
 #[test]

@@ -139,6 +139,30 @@ fn all_matches_of_a_filter_are_discarded() -> Result<()> {
 }
 
 #[test]
+fn replay_of_all_gets_past_messages_whose_source_is_gone() -> Result<()> {
+    let mut ui = UiSession::start()?;
+    // More than one search step.
+    ui.dead_letter("orders", &orders(10_100))?;
+    ui.client.delete_queue("orders")?;
+    ui.dead_letter("invoices", &["one", "two"])?;
+    ui.go(DEAD_LETTERS)?;
+    ui.submit("Replay all", &[])?;
+    ui.browser
+        .wait_for("2 messages replayed. 10,100 skipped:")?;
+    ui.check_contents("invoices", &["one", "two"])
+}
+
+#[test]
+fn overview_mentions_dead_letters_in_its_headline() -> Result<()> {
+    let mut ui = UiSession::start()?;
+    ui.dead_letter("orders", &["one"])?;
+    ui.browser
+        .wait_at("//h1[contains(., 'Dead letters are waiting')]")?;
+    ui.client.purge_queue("dead")?;
+    ui.browser.wait_for("No queues need attention")
+}
+
+#[test]
 fn message_that_has_gone_is_reported_and_no_other_takes_its_place() -> Result<()> {
     let mut ui = UiSession::start()?;
     ui.dead_letter("orders", &["one", "two", "three"])?;

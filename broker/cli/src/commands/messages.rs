@@ -11,7 +11,7 @@ use clap::builder::NonEmptyStringValueParser;
 use hyper::Method;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
-use warren_contract::messages::{MoveRequest, Moved, PeekedMessage, ReplayRequest, Replayed};
+use warren_contract::messages::{MoveRequest, Moved, PeekedMessage};
 
 use super::names::ObjectName;
 use super::selection::{self, Action, Filter};
@@ -270,7 +270,7 @@ impl QueueName {
             match request((total - done).min(REQUEST_MESSAGES)) {
                 Ok(0) => break,
                 Ok(moved) => done += moved,
-                Err(error) => result = Err(error),
+                Err(error) => result = Err(selection::advise_rerun(error)),
             }
         }
         drop(progress);
@@ -327,7 +327,7 @@ impl QueueName {
         Ok(self.change::<Moved>(client, "move", &body)?.moved)
     }
 
-    /// Posts the action `change` (`move`, `replay` or `replace`) for this queue, and returns the response.
+    /// Posts the action `change` (`move` or `replace`) for this queue, and returns the response.
     pub(super) fn change<T: DeserializeOwned>(
         &self,
         client: &ManagementClient,
@@ -408,23 +408,16 @@ impl Replay {
     pub(super) fn run(&self) -> anyhow::Result<()> {
         self.queue
             .check_no_older_messages(&self.client, "cannot replay the messages")?;
-        if !self.filter.is_empty() {
-            let matches = self.filter.find(&self.queue, &self.client, self.count)?;
-            return Ok(self
-                .queue
-                .act_on(&self.client, Action::Replay, &matches.ids)?);
+        let mut limit = self.count;
+        if self.filter.is_empty() && !self.all {
+            limit = limit.or(Some(1));
         }
-        let amount = Amount::of_flags(self.all, self.count);
-        self.queue.move_messages(&self.client, amount, |count| {
-            let body = json!(ReplayRequest {
-                ids: None,
-                count: Some(count.cast_signed())
-            });
-            let answer: Replayed = self.queue.change(&self.client, "replay", &body)?;
-            Ok(answer.replayed)
-        })?;
-        // Replayed messages can fail again and come straight back, so leftovers are not an error.
-        self.queue.report_remaining(&self.client);
+        self.queue
+            .act_on(&self.client, Action::Replay, &self.filter, limit)?;
+        if self.filter.is_empty() {
+            // Replayed messages can fail again and come straight back, so leftovers are not an error.
+            self.queue.report_remaining(&self.client);
+        }
         Ok(())
     }
 }
@@ -444,10 +437,10 @@ impl Discard {
             return Err(CommandError::new(purpose, 2, "no filter was given", hint).into());
         }
         queue.check_no_older_messages(client, purpose)?;
-        let ids = filter.find(queue, client, self.count)?.ids;
         if self.yes {
-            return Ok(queue.act_on(client, Action::Discard, &ids)?);
+            return Ok(queue.act_on(client, Action::Discard, filter, self.count)?);
         }
+        let ids = filter.find(queue, client, self.count)?.ids;
         let count = if filter.has_ids() {
             queue.read_by_id(client, &ids, "truncate=0")?.len()
         } else {
@@ -458,8 +451,11 @@ impl Discard {
             queue.name(),
             plural(count as u64, "matching message")
         );
-        let hint =
-            "add --yes to delete them, or see them first with `warren peek` and the same filters";
+        let hint = if count == 0 {
+            "compare the filters with the messages that `warren peek` shows"
+        } else {
+            "add --yes to delete them, or see them first with `warren peek` and the same filters"
+        };
         Err(CommandError::new(purpose, 2, reason, hint).into())
     }
 }

@@ -1,7 +1,9 @@
 //! Selects messages with the filter flags, and reads, replays, moves or discards them by ID.
 //!
-//! A command first collects all IDs with [`Filter::find`], and only then calls [`QueueName::act_on`]. That way it never
-//! picks up a message that arrives later, such as a replayed one that has failed again.
+//! [`QueueName::act_on`] handles the matches while the search is still running, so its memory doesn't grow with the
+//! queue. The search ends after as many messages as the queue had at the start. That keeps it from chasing later
+//! arrivals, such as a replayed message that has failed again. It can still meet some if they have a higher priority, or
+//! if other messages leave meanwhile.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -15,7 +17,7 @@ use warren_contract::messages::{
 use warren_platform::wall_clock::wall_clock_ms;
 
 use super::messages::QueueName;
-use crate::error::{CONFLICT, CommandError};
+use crate::error::{CONFLICT, CommandError, NOT_REACHABLE};
 use crate::management_client::{Call, MANAGEMENT, ManagementClient, encode};
 use crate::output::plural;
 use crate::progress::Progress;
@@ -75,13 +77,15 @@ fn unix_seconds(text: &str) -> Result<u64, &'static str> {
 }
 
 /// The messages that match a filter.
-#[derive(Default)]
 pub(super) struct Matches {
     /// In delivery order, or in the order of `--id`.
     pub(super) ids: Vec<String>,
-    /// The number of dead letters by reason and source queue. Empty for `--id`, which needs no search.
-    pub(super) groups: BTreeMap<(DeathReason, String), u64>,
+    /// Empty for `--id`, which needs no search.
+    pub(super) groups: Groups,
 }
+
+/// The number of dead letters by reason and source queue.
+type Groups = BTreeMap<(DeathReason, String), u64>;
 
 impl Filter {
     pub(super) fn is_empty(&self) -> bool {
@@ -120,51 +124,99 @@ impl Filter {
         client: &ManagementClient,
         limit: Option<u64>,
     ) -> Result<Matches, CommandError> {
-        let limit = limit.map_or(usize::MAX, |limit| limit as usize);
-        let mut matches = Matches::default();
-        if self.has_ids() {
-            let mut seen = HashSet::new();
-            let distinct = self.ids.iter().filter(|id| seen.insert(*id));
-            matches.ids = distinct.take(limit).cloned().collect();
-            return Ok(matches);
-        }
         let progress = Progress::start("searching");
-        let mut step = self.search(queue, client, None)?;
-        // Stop after the initial depth, or the search of a growing queue might never end.
+        let mut ids = Vec::new();
+        let groups = self.for_each_batch(queue, client, limit, &progress, |batch| {
+            ids.extend_from_slice(batch);
+            Ok(())
+        })?;
+        Ok(Matches { ids, groups })
+    }
+
+    /// Passes the IDs of the first `limit` matches, or of all, to `handle` in batches of up to [`MAX_IDS`].
+    fn for_each_batch(
+        &self,
+        queue: &QueueName,
+        client: &ManagementClient,
+        limit: Option<u64>,
+        progress: &Progress,
+        mut handle: impl FnMut(&[String]) -> Result<(), CommandError>,
+    ) -> Result<Groups, CommandError> {
+        let mut wanted = limit.map_or(usize::MAX, |limit| limit as usize);
+        let mut groups = Groups::new();
+        let mut step = if self.has_ids() {
+            self.listed_ids()
+        } else if let Some(limit) = limit.filter(|_| self.is_empty()) {
+            // Every message matches, so there is no need to read more.
+            self.search(queue, client, &[format!("limit={limit}")])?
+        } else {
+            self.search(queue, client, &[])?
+        };
         let total = step.total;
         let mut scanned = 0;
         loop {
-            matches.ids.append(&mut step.ids);
             for group in step.groups {
-                *matches
-                    .groups
-                    .entry((group.reason, group.source))
-                    .or_default() += group.count;
+                *groups.entry((group.reason, group.source)).or_default() += group.count;
+            }
+            step.ids.truncate(wanted);
+            wanted -= step.ids.len();
+            let mut position = scanned;
+            for batch in step.ids.chunks(MAX_IDS) {
+                progress.set(position, total);
+                handle(batch)?;
+                position += batch.len() as u64;
             }
             scanned += step.scanned;
             progress.set(scanned, total);
-            if step.next.is_none() || scanned >= total || matches.ids.len() >= limit {
-                matches.ids.truncate(limit);
-                return Ok(matches);
+            let Some(cursor) = step.next else {
+                return Ok(groups);
+            };
+            if scanned >= total || wanted == 0 {
+                return Ok(groups);
             }
-            step = self.search(queue, client, step.next.as_deref())?;
+            let range = [
+                format!("cursor={}", encode(&cursor)),
+                format!("limit={}", total - scanned),
+            ];
+            step = self.search(queue, client, &range).map_err(advise_rerun)?;
         }
     }
 
+    /// Returns the distinct values of `--id` as the result of a complete search.
+    fn listed_ids(&self) -> SearchStep {
+        let mut seen = HashSet::new();
+        let mut ids = self.ids.clone();
+        ids.retain(|id| seen.insert(id.clone()));
+        SearchStep {
+            scanned: ids.len() as u64,
+            total: ids.len() as u64,
+            ids,
+            ..SearchStep::default()
+        }
+    }
+
+    /// Runs one step of the search. `range` are the query parameters that say where it starts and ends.
     fn search(
         &self,
         queue: &QueueName,
         client: &ManagementClient,
-        cursor: Option<&str>,
+        range: &[String],
     ) -> Result<SearchStep, CommandError> {
         let mut parameters = self.parameters();
-        parameters.extend(cursor.map(|cursor| format!("cursor={}", encode(cursor))));
+        parameters.extend_from_slice(range);
         let path = format!("{}?{}", queue.path("search"), parameters.join("&"));
         let call = Call::get("cannot search the queue", &path, MANAGEMENT);
-        queue.call(client, &call).map_err(|error| match error.code {
-            CONFLICT => error.with_hint("nothing was changed; run the command again"),
-            _ => error,
-        })
+        queue.call(client, &call)
+    }
+}
+
+/// Replaces the hint if a restart or failover has interrupted a command whose earlier requests succeeded.
+pub(super) fn advise_rerun(error: CommandError) -> CommandError {
+    match error.code {
+        CONFLICT | NOT_REACHABLE => error.with_hint(
+            "the broker may be restarting or failing over; run the command again to continue",
+        ),
+        _ => error,
     }
 }
 
@@ -180,7 +232,8 @@ impl Action<'_> {
     /// Returns the verb for the progress bar and the verb for the result.
     fn verbs(self) -> (&'static str, &'static str) {
         match self {
-            Self::Replay | Self::MoveTo(_) => ("moving", "moved"),
+            Self::Replay => ("replaying", "replayed"),
+            Self::MoveTo(_) => ("moving", "moved"),
             Self::Discard => ("discarding", "discarded"),
         }
     }
@@ -234,23 +287,24 @@ impl QueueName {
         Ok(messages)
     }
 
-    /// Applies an action to the messages with these IDs, and prints how many. Fails if any are skipped.
+    /// Applies an action to the first `limit` matches of a filter, or to all, and prints how many. Fails if any are skipped.
     pub(super) fn act_on(
         &self,
         client: &ManagementClient,
         action: Action<'_>,
-        ids: &[String],
+        filter: &Filter,
+        limit: Option<u64>,
     ) -> Result<(), CommandError> {
         let (doing, done) = action.verbs();
         let progress = Progress::start(doing);
         let mut tally = Tally::default();
-        let result = ids.chunks(MAX_IDS).try_for_each(|batch| {
-            progress.set(tally.done + tally.skipped(), ids.len() as u64);
+        let result = filter.for_each_batch(self, client, limit, &progress, |batch| {
             self.act_on_batch(client, action, batch, &mut tally)
+                .map_err(advise_rerun)
         });
         drop(progress);
         stdout::print(format!("{done} {}\n", plural(tally.done, "message")).as_bytes())?;
-        if ids.is_empty() {
+        if result.is_ok() && tally.done + tally.skipped() == 0 {
             stderr::print_line(&format!("no message in '{}' matches", self.queue));
         }
         let checked = tally.check(
@@ -300,11 +354,10 @@ impl QueueName {
     ) -> Result<(u64, Outcome), CommandError> {
         match action {
             Action::Replay => {
-                let body = json!(ReplayRequest {
-                    ids: Some(ids),
-                    count: None
-                });
-                let answer: Replayed = self.change(client, "replay", &body)?;
+                let path = self.path("replay");
+                let body = json!(ReplayRequest { ids });
+                let call = Call::post("cannot replay the messages", &path, &body);
+                let answer: Replayed = self.call(client, &call)?;
                 Ok((answer.replayed, answer.outcome))
             }
             Action::MoveTo(destination) => {

@@ -31,8 +31,9 @@ async fn replay_moves_the_first_dead_letters_back_in_order() {
     reject(&world, &["one", "two", "three"]).await;
     let listed = world.get("/warren/queues?dead_letters=true").await;
     assert_eq!(listed["items"][0]["diagnosis"]["condition"], "dead_letters");
+    let ids = world.search("").await;
     let answer = world
-        .post("/warren/queues/%2F/dead/replay", json!({"count": 2}))
+        .post("/warren/queues/%2F/dead/replay", json!({"ids": ids[..2]}))
         .await;
     assert_eq!(
         (answer.status, answer.body),
@@ -62,14 +63,39 @@ async fn replay_without_a_source_changes_nothing() {
     world.put("/queues/%2F/other", json!({})).await;
     world.publish("other", "x").await;
     for (queue, reason) in [("dead", "no longer exists"), ("other", "not a dead letter")] {
-        let path = format!("/warren/queues/%2F/{queue}/replay");
-        let refused = world.post(&path, json!({"count": 1})).await;
-        assert_eq!(refused.status, StatusCode::BAD_REQUEST);
-        assert!(refused.reason().contains(reason), "{refused:?}");
+        let path = format!("/warren/queues/%2F/{queue}");
+        let ids = &world.get(&format!("{path}/search")).await["ids"];
+        let answer = world
+            .post(&format!("{path}/replay"), json!({"ids": ids}))
+            .await;
+        let skipped = answer.body["skipped"].to_string();
+        assert!(skipped.contains(reason), "{answer:?}");
         let messages = world
             .get(&format!("/warren/queues/%2F/{queue}/messages"))
             .await;
         assert_eq!(messages[0]["redelivered"], false);
+    }
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_replay_names_the_permission_to_grant() {
+    let world = World::start().await;
+    reject(&world, &["one"]).await;
+    world.add_user("oncall", "management").await;
+    let body = json!({"ids": world.search("").await});
+    for (write, expected) in [
+        ("amq.default", "needs write permission on queue 'jobs'"),
+        ("jobs", "write access to exchange 'amq.default'"),
+        ("jobs|amq.default", r#"{"replayed":1}"#),
+    ] {
+        let permissions = json!({"configure": "", "write": write, "read": "dead"});
+        world.put("/permissions/%2F/oncall", permissions).await;
+        let path = "/warren/queues/%2F/dead/replay";
+        let answer = world
+            .ask_as(("oncall", "secret"), Method::Post, path, body.clone())
+            .await;
+        assert!(answer.body.to_string().contains(expected), "{answer:?}");
     }
     world.stop().await;
 }
@@ -90,13 +116,11 @@ async fn x_death_of_a_client_does_not_choose_the_queue_of_a_replay() {
         .post("/exchanges/%2F/amq.default/publish", forged)
         .await;
     let path = "/warren/queues/%2F/dead/replay";
-    let answer = world.post(path, json!({"count": 2})).await;
-    assert_eq!(answer.body, json!({"replayed": 1}));
-    let refused = world.post(path, json!({"count": 2})).await;
-    assert!(
-        refused.reason().contains("not a dead letter"),
-        "{refused:?}"
-    );
+    let body = json!({"ids": world.search("").await});
+    let answer = world.post(path, body).await.body;
+    assert_eq!(answer["replayed"], 1);
+    let skipped = answer["skipped"].to_string();
+    assert!(skipped.contains("not a dead letter"), "{answer}");
     let returned = world.get("/warren/queues/%2F/jobs/messages").await;
     assert_eq!(
         (&returned[0]["payload"], &returned[1]),
@@ -150,8 +174,12 @@ async fn replayed_and_moved_messages_have_their_first_address_and_reach_one_queu
         .post("/exchanges/%2F/amq.topic/publish", message)
         .await;
     reject_jobs(&world, 1).await;
-    for (action, destination) in [("dead/replay", "jobs"), ("jobs/move", "dead")] {
-        let body = json!({"count": 1, "destination": destination});
+    let replay = json!({"ids": world.search("").await});
+    let move_back = json!({"count": 1, "destination": "dead"});
+    for (action, body, destination) in [
+        ("dead/replay", replay, "jobs"),
+        ("jobs/move", move_back, "dead"),
+    ] {
         world
             .post(&format!("/warren/queues/%2F/{action}"), body)
             .await;
@@ -216,9 +244,8 @@ async fn x_death_of_a_client_does_not_choose_the_address_of_a_replay() {
         .post("/exchanges/%2F/amq.default/publish", message)
         .await;
     reject_jobs(&world, 1).await;
-    world
-        .post("/warren/queues/%2F/dead/replay", json!({"count": 1}))
-        .await;
+    let body = json!({"ids": world.search("").await});
+    world.post("/warren/queues/%2F/dead/replay", body).await;
     let messages = world.get("/warren/queues/%2F/jobs/messages").await;
     assert_eq!(messages[0]["routing_key"], "jobs");
     world.stop().await;

@@ -155,7 +155,9 @@ async fn publish_and_get_need_the_permissions_of_amqp() {
     );
     let replay = "/warren/queues/%2F/other/replay";
     assert_eq!(
-        ask(Method::Post, replay, json!({"count": 1})).await.status,
+        ask(Method::Post, replay, json!({"ids": ["1-0"]}))
+            .await
+            .status,
         StatusCode::UNAUTHORIZED
     );
     assert_eq!(

@@ -102,6 +102,7 @@ fn operation(route: &Route) -> Operation {
             ("since", "integer"),
             ("until", "integer"),
             ("cursor", "string"),
+            ("limit", "integer"),
         ]),
         (Get, "queues/{vhost}/{queue}/tail") => {
             returns_as::<messages::TailLine>("application/x-ndjson")

@@ -9,7 +9,7 @@ const DEAD: &str = "/warren/queues/%2F/dead";
 
 impl World {
     /// Returns the IDs of the messages in `dead` that match a query.
-    async fn search(&self, query: &str) -> Vec<Json> {
+    pub(super) async fn search(&self, query: &str) -> Vec<Json> {
         let step = self.get(&format!("{DEAD}/search?{query}")).await;
         assert_eq!(step.get("next"), None);
         step["ids"].as_array().expect("a list").clone()
@@ -78,6 +78,18 @@ async fn search_looks_at_payloads_properties_headers_and_deaths() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn search_examines_no_more_messages_than_its_limit() {
+    let world = World::start().await;
+    reject(&world, &["a", "b", "c"]).await;
+    let ids = world.search("").await;
+    let step = world.get(&format!("{DEAD}/search?limit=2")).await;
+    assert_eq!(step["ids"], json!(ids[..2]));
+    let cursor = step["next"].as_str().expect("a cursor");
+    assert_eq!(world.search(&format!("cursor={cursor}")).await, ids[2..]);
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn bad_filters_and_ids_are_refused_with_a_reason() {
     let world = World::start().await;
     reject(&world, &["one"]).await;
@@ -103,8 +115,8 @@ async fn bad_filters_and_ids_are_refused_with_a_reason() {
     world.put("/queues/%2F/events", stream).await;
     for (path, body, reason) in [
         ("dead/discard", json!({"ids": []}), "1 to 1000"),
-        ("dead/replay", json!({}), "either"),
-        ("dead/replay", json!({"ids": ["1-0"], "count": 1}), "either"),
+        ("dead/replay", json!({"ids": []}), "1 to 1000"),
+        ("dead/move", json!({"destination": "jobs"}), "either"),
         ("events/discard", json!({"ids": ["1-0"]}), "is a stream"),
     ] {
         let answer = world

@@ -108,8 +108,8 @@ impl Move {
         // Look the destination up first, so that a typo gets a "did you mean" hint.
         ObjectName::queue(&queue.vhost, destination).read(client, PURPOSE)?;
         if !self.filter.is_empty() {
-            let matches = self.filter.find(queue, client, self.count)?;
-            return Ok(queue.act_on(client, Action::MoveTo(destination), &matches.ids)?);
+            let action = Action::MoveTo(destination);
+            return Ok(queue.act_on(client, action, &self.filter, self.count)?);
         }
         let amount = Amount::of_flags(self.all, self.count);
         queue.move_messages(client, amount, |count| {

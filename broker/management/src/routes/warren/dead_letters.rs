@@ -18,8 +18,8 @@ pub(crate) const ROUTES: &[Route] = &[
     post(
         "/api/warren/queues/{vhost}/{queue}/replay",
         Access::Management,
-        "Move dead letters back to the queues that they came from: those with the given `ids`, or the first `count`. \
-         The response has the number of `replayed` messages.",
+        "Move the dead letters with the given `ids` back to the queues that they came from. The response has the number of \
+         `replayed` messages.",
         Async(|request| Box::pin(uninterrupted(replay(request)))),
     ),
     post(
@@ -32,18 +32,11 @@ pub(crate) const ROUTES: &[Route] = &[
 ];
 
 async fn replay(request: ApiRequest) -> ApiResult {
-    let ReplayRequest { ids, count } = request.json()?;
+    let ReplayRequest { ids } = request.json()?;
     let vhost = request.vhost()?;
     let route = |stored: &warren_model::Message, copy: &mut Message| readdress(vhost, stored, copy);
-    let wanted = Wanted::parse(ids, count)?;
-    let (replayed, mut outcome) = move_selected(&request, wanted, route).await?;
-    if count.is_some() {
-        // The client knows no IDs, so a message that can't be replayed is reported once nothing else is left.
-        if let (0, Some(skipped)) = (replayed, outcome.skipped.first()) {
-            return Err(ApiError::bad_request(&*skipped.reason));
-        }
-        outcome = Outcome::default();
-    }
+    let wanted = Wanted::Ids(parse_ids(&ids)?);
+    let (replayed, outcome) = move_selected(&request, wanted, route).await?;
     Ok(ApiResponse::Json(json!(Replayed { replayed, outcome })))
 }
 

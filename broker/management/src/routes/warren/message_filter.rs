@@ -14,8 +14,8 @@ use crate::query::Query;
 use crate::response::ApiError;
 
 /// The query parameters of a search.
-const PARAMETERS: [&str; 7] = [
-    "text", "header", "reason", "source", "since", "until", "cursor",
+const PARAMETERS: [&str; 8] = [
+    "text", "header", "reason", "source", "since", "until", "cursor", "limit",
 ];
 
 /// Conditions that a message must all meet.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::Instrument;
 use warren_amqp::limits::FRAME_OVERHEAD;
-use warren_amqp::{Table, queue};
+use warren_amqp::{ReplyCode, Table, queue};
 use warren_queue::{QueueFilter, QueueKind, QueueStatistics};
 use warren_resources::throttling::permits::KeyedPermit;
 use warren_session::{REDELIVERED_HEADER, check_content_header};
@@ -212,7 +212,19 @@ impl<'a> Mover<'a> {
             passive: true,
             ..durable_queue(destination, Table::EMPTY)
         };
-        self.client.declare_queue(declare).await?;
+        let declared = self.client.declare_queue(declare).await;
+        // Any permission allows a passive declare, but the refusal names `configure`, which also allows deleting the queue.
+        if let Err(ClientError::Closed {
+            code: ReplyCode::AccessRefused,
+            ..
+        }) = declared
+        {
+            return Err(ApiError::not_authorised(format!(
+                "user '{}' needs write permission on queue '{destination}' to send messages to it",
+                request.caller.identity.name()
+            )));
+        }
+        declared?;
         // Reload the topology, in case a policy has added a limit during the request.
         let topology = request.handles.topology.load_full();
         let vhost = topology

@@ -28,7 +28,8 @@ pub(crate) const ROUTES: &[Route] = &[get(
     ResponseSize::List,
     "Find ready messages without consuming them. Filter by `text` in the payload, routing key, properties or header \
      values, by `header=NAME=VALUE`, or by a dead letter's `reason`, `source` queue and time (`since` and `until`, in \
-     Unix seconds). Each request searches a part of the queue: pass its `next` as `cursor` to continue.",
+     Unix seconds). Each request searches a part of the queue: pass its `next` as `cursor` to continue. \
+     `limit` is the most messages that it examines.",
     Async(|request| Box::pin(search(request))),
 )];
 
@@ -49,13 +50,17 @@ async fn search(request: ApiRequest) -> ApiResult {
             ApiError::bad_request("the cursor is invalid; pass the `next` of the previous response")
         })?),
     };
+    let limit = match request.query.number::<u64>("limit")? {
+        Some(limit) => limit.clamp(1, STEP_MESSAGES),
+        None => STEP_MESSAGES,
+    };
     let end = Instant::now() + STEP_TIME;
     let mut step = SearchStep::default();
     let mut groups = BTreeMap::new();
     loop {
         let range = PeekRange {
             selection: cursor.map_or(Selection::Skip(0), Selection::After),
-            count: PAGE_MESSAGES,
+            count: PAGE_MESSAGES.min((limit - step.scanned) as usize),
             bytes: PAGE_BYTES,
         };
         let charged = request.memory.charged();
@@ -78,7 +83,7 @@ async fn search(request: ApiRequest) -> ApiResult {
             (step.ids.len() - known_ids) as u64 * 4 * size_of::<serde_json::Value>() as u64;
         let group_bytes = (groups.len() - known_groups) as u64 * 2 * NODE_BYTES;
         request.memory.try_charge(id_bytes + group_bytes)?;
-        if cursor.is_none() || step.scanned >= STEP_MESSAGES || Instant::now() >= end {
+        if cursor.is_none() || step.scanned >= limit || Instant::now() >= end {
             break;
         }
     }

@@ -16,8 +16,8 @@ const FAILURES_KEY = storageKey('failures');
 
 const UNKNOWN_OUTCOME = 'The last request may have taken effect, so check before you retry.';
 
-/** The forms whose actions are still running. */
-const unfinished = new Set();
+/** The forms whose actions are still running, each with a description of the action. */
+const unfinished = new Map();
 
 /** An action failed partway through. The dialog closes, because retrying would repeat work that is already done. */
 export class PartialFailure extends Error {}
@@ -80,6 +80,8 @@ export function ask({
     actions(cancel, confirm),
   );
   const dialog = element('dialog', { 'aria-labelledby': 'dialog-title' }, form);
+  // The title without its question mark, to say in a notification which action has failed.
+  const subject = form.firstChild.textContent.replace(/\?? Virtual host /, ', virtual host ').replace(/\?$/, '');
   function progress(text) {
     status.textContent = text;
     status.hidden = false;
@@ -91,24 +93,26 @@ export function ask({
     event.preventDefault();
     // A request cannot be cancelled once it is sent.
     cancel.disabled = true;
-    document.querySelector('.note.success')?.remove();
+    // Results of earlier actions would read as if they were about this one.
+    clearNotes();
     confirm.disabled = true;
     failure.textContent = '';
     // A reload would interrupt a multi-request action halfway.
     addEventListener('beforeunload', askBeforeLeaving);
-    unfinished.add(form);
+    unfinished.set(form, subject);
     try {
       const result = await run(Object.fromEntries(new FormData(form)), form, progress);
       dialog.close();
       if (result) notify(result);
     } catch (error) {
       const message = explain(error);
+      status.hidden = true;
+      cancel.textContent = 'Cancel';
       failure.textContent = message;
       failure.scrollIntoView({ block: 'nearest' });
       if (error instanceof PartialFailure || error.isLoginNeeded) dialog.close();
       // Use a notification, which unlike the dialog survives the reload that follows a broker restart.
-      if (!dialog.open || error.isOutcomeUnknown)
-        notifyFailure({ message: `${form.firstChild.textContent}: ${message}` });
+      if (!dialog.open || error.isOutcomeUnknown) notifyFailure({ message: `${message} (${subject})` });
     }
     unfinished.delete(form);
     removeEventListener('beforeunload', askBeforeLeaving);
@@ -172,18 +176,22 @@ export function notifyFailure({ message }) {
   );
 }
 
-/** Keeps errors and interrupted actions visible across reloads, including the one when a session ends. */
-export function keepFailures() {
-  for (const message of JSON.parse(sessionStorage.getItem(FAILURES_KEY) ?? '[]')) notifyFailure({ message });
+/**
+ * Keeps errors and interrupted actions visible across reloads, including the one when a session ends. Call it once
+ * `user` has logged in. Errors of the tab's previous user are dropped.
+ */
+export function keepFailures(user) {
+  const saved = JSON.parse(sessionStorage.getItem(FAILURES_KEY) ?? 'null');
+  if (saved?.user === user) for (const message of saved.failures) notifyFailure({ message });
   addEventListener('pagehide', () => {
     const failures = [...document.querySelectorAll('.note:not(.success) > span')].map((note) => note.textContent);
-    for (const form of unfinished)
-      failures.push(`${form.firstChild.textContent}: This was interrupted. ${UNKNOWN_OUTCOME}`);
-    sessionStorage.setItem(FAILURES_KEY, JSON.stringify(failures));
+    for (const subject of unfinished.values())
+      failures.push(`The action was interrupted. ${UNKNOWN_OUTCOME} (${subject})`);
+    sessionStorage.setItem(FAILURES_KEY, JSON.stringify({ user, failures }));
   });
 }
 
-/** Removes all notifications, so that the next user of this tab doesn't see them. */
+/** Removes all notifications. */
 export function clearNotes() {
   document.getElementById('notes')?.replaceChildren();
 }

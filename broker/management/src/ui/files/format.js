@@ -40,7 +40,12 @@ export function counted(value, noun) {
 
 /** Formats milliseconds since 1970 in the browser's time zone. */
 export function time(milliseconds) {
-  return new Date(milliseconds).toLocaleString(undefined, { dateStyle: 'medium', timeStyle: 'long' });
+  return new Date(milliseconds).toLocaleString(undefined, { dateStyle: 'medium', timeStyle: 'long', hourCycle: 'h23' });
+}
+
+/** Formats a date, or milliseconds since 1970, as a time of day such as `16:05:12`. */
+export function timeOfDay(date) {
+  return new Date(date).toLocaleTimeString(undefined, { hourCycle: 'h23' });
 }
 
 /** Lists up to three names. For more, returns their count with `noun` instead. */

@@ -4,7 +4,7 @@ import { ApiError, get, SESSION_KEY, storageKey, withQuery } from './api.js';
 import { keepFailures } from './dialog.js';
 import { element } from './elements.js';
 import { options } from './fields.js';
-import { listed } from './format.js';
+import { listed, timeOfDay } from './format.js';
 import { isExact } from './json.js';
 import { button, empty, icon, show } from './layout.js';
 import { leave, logIn, logOut } from './login.js';
@@ -65,7 +65,9 @@ async function refresh() {
   // Requests to a frozen broker hang instead of failing, so tell the user if this one is slow.
   timer = setTimeout(showProblem, REFRESH, 'Waiting for the broker to respond.');
   try {
-    context = await loadContext(signal);
+    const loaded = await loadContext(signal);
+    if (!context) keepFailures(loaded.user.name);
+    context = loaded;
     await showView(place(), signal);
   } catch (error) {
     if (!signal.aborted) handleError(error);
@@ -120,7 +122,7 @@ function showProblem(text) {
     return;
   }
   const banner = document.getElementById('problem');
-  banner?.replaceChildren(`${text} The data below is from ${shown.time.toLocaleTimeString()}.`);
+  banner?.replaceChildren(`${text} The data below is from ${timeOfDay(shown.time)}.`);
 }
 
 function showInstead(text) {
@@ -177,7 +179,6 @@ function focusSearch(event) {
 async function start() {
   // Another tab has logged in or out.
   addEventListener('storage', ({ key }) => key === SESSION_KEY && location.reload());
-  keepFailures();
   await logIn();
   addEventListener('hashchange', () => {
     scrollTo(0, 0);

@@ -6,7 +6,7 @@
 import { get, storageKey } from '../api.js';
 import { element, update } from '../elements.js';
 import { VERBATIM } from '../fields.js';
-import { bytes, count, counted, time } from '../format.js';
+import { bytes, count, counted, time, timeOfDay } from '../format.js';
 import { actions, button, hint, valueText } from '../layout.js';
 import { messageDetails, preview, reasonLabel } from './message.js';
 import { discardSelected, moveSelected, replaySelected } from './message_actions.js';
@@ -211,8 +211,8 @@ function deathFilters(bench) {
   return element(
     'div',
     { class: 'filters' },
-    group('Reason', reasons),
-    group('Source queue', shown, sources.length > SOURCES && toggle),
+    reasons.length > 0 && group('Reason', reasons),
+    sources.length > 0 && group('Source queue', shown, sources.length > SOURCES && toggle),
   );
 }
 
@@ -259,7 +259,7 @@ function statusLine(list) {
 /** @param {MessageList} list */
 function statusText({ matches, page, readAt, error, isSearching, isFiltered }) {
   if (!readAt) return 'Reading or searching messages here does not take them from consumers or change their order.';
-  const asOf = `as of ${new Date(readAt).toLocaleTimeString()}`;
+  const asOf = `as of ${timeOfDay(readAt)}`;
   if (!matches) {
     if (!page) return error ? '' : 'Reading messages…';
     return page.messages.length ? `Ready messages ${asOf}, in queue order.` : `No messages were ready ${asOf}.`;

@@ -68,12 +68,13 @@ async function readHistory(signal) {
   history = Object.fromEntries(joined);
 }
 
-function verdict({ severities, total_count: total }, { user, vhosts }) {
+function verdict({ items, severities, total_count: total }, { user, vhosts }) {
   if (!vhosts.length) return 'You do not have access to any virtual host';
   const urgent = severities.critical + severities.warning;
   if (urgent > 0 && !user.has('administrator'))
     return `${count(urgent)} of your queues ${urgent === 1 ? 'needs' : 'need'} attention`;
   if (urgent > 0) return `${counted(urgent, 'queue')} ${urgent === 1 ? 'needs' : 'need'} attention`;
+  if (items.some(({ diagnosis }) => diagnosis.condition === 'dead_letters')) return 'Dead letters are waiting';
   if (!user.has('administrator')) return total === 0 ? 'No queues to show' : 'None of your queues needs attention';
   return total === 0 ? 'Ready for the first queue' : 'No queues need attention';
 }
