@@ -3543,6 +3543,80 @@ spec:
                         durable:
                           description: "Whether the queue and its persistent messages survive a broker restart. Default: true."
                           type: boolean
+                        fairnessKey:
+                          description: |-
+                            Shares the consumers evenly between keys, such as tenants, so that one key's backlog doesn't
+                            delay the others. You can add or change it on a live queue. Like `policy`, it replaces any
+                            other policy that matches the queue. Default: none.
+                          nullable: true
+                          properties:
+                            header:
+                              description: Header to use as the key, such as customer. Only for type Header.
+                              maxLength: 121
+                              minLength: 1
+                              nullable: true
+                              type: string
+                            type:
+                              description: "Where the key comes from: RoutingKey, or Header to use a message header."
+                              enum:
+                              - RoutingKey
+                              - Header
+                              type: string
+                          required:
+                          - type
+                          type: object
+                          x-kubernetes-validations:
+                          - message: the type Header needs the name of a header, and only this type
+                            rule: has(self.header) == (self.type == 'Header')
+                        limits:
+                          description: |-
+                            Limits deliveries across all consumers. You can add or change limits on a live queue.
+                            Like `policy`, they replace any other policy that matches the queue. Default: none.
+                          nullable: true
+                          properties:
+                            maxDeliveryRate:
+                              description: |-
+                                Maximum delivery rate, such as 90/s, 30/m or 100/15m. The units are s, m, h and d.
+                                Deliveries are evenly spaced, and redeliveries count. Default: unlimited.
+                              maxLength: 15
+                              nullable: true
+                              type: string
+                              x-kubernetes-validations:
+                              - message: >-
+                                  a rate must be a count and a period in s, m, h or d, such as 90/s, 30/m or
+                                  100/15m
+                                rule: self.matches('^[1-9][0-9]{0,8}/([1-9][0-9]{0,3})?[smhd]$')
+                            maxDeliveryRatePerKey:
+                              description: |-
+                                Like `maxDeliveryRate`, for each key. Requires `fairnessKey` or `orderingKey`. Default:
+                                unlimited.
+                              maxLength: 15
+                              nullable: true
+                              type: string
+                              x-kubernetes-validations:
+                              - message: >-
+                                  a rate must be a count and a period in s, m, h or d, such as 90/s, 30/m or
+                                  100/15m
+                                rule: self.matches('^[1-9][0-9]{0,8}/([1-9][0-9]{0,3})?[smhd]$')
+                            maxUnacked:
+                              description: |-
+                                Maximum number of unacknowledged messages. Consumers must acknowledge messages. Default:
+                                unlimited.
+                              format: int64
+                              maximum: 4294967295.0
+                              minimum: 1.0
+                              nullable: true
+                              type: integer
+                            maxUnackedPerKey:
+                              description: |-
+                                Like `maxUnacked`, for each key. Requires `fairnessKey`, and can't be combined with
+                                `orderingKey`. Default: unlimited.
+                              format: int64
+                              maximum: 4294967295.0
+                              minimum: 1.0
+                              nullable: true
+                              type: integer
+                          type: object
                         name:
                           description: Queue name.
                           maxLength: 255
@@ -3573,7 +3647,7 @@ spec:
                           - type
                           type: object
                           x-kubernetes-validations:
-                          - message: "orderingKey: the type Header needs the name of a header, and only this type"
+                          - message: the type Header needs the name of a header, and only this type
                             rule: has(self.header) == (self.type == 'Header')
                         policy:
                           additionalProperties:
@@ -3617,6 +3691,16 @@ spec:
                         rule: "!has(self.deadLetters) || !has(self.arguments) || !('x-dead-letter-exchange' in self.arguments) && !('x-dead-letter-routing-key' in self.arguments)"
                       - message: "deadLetters.after sets the delivery limit: remove it, or remove delivery-limit from policy and x-delivery-limit from arguments"
                         rule: "!has(self.deadLetters) || !has(self.deadLetters.after) || !(has(self.policy) && 'delivery-limit' in self.policy) && !(has(self.arguments) && 'x-delivery-limit' in self.arguments)"
+                      - message: "a stream cannot have fairnessKey or limits, because each consumer reads all messages: use a quorum or classic queue"
+                        rule: "!has(self.type) || self.type != 'stream' || !has(self.fairnessKey) && !has(self.limits)"
+                      - message: "fairnessKey and orderingKey must be the same, because a queue has only one set of keys: remove fairnessKey"
+                        rule: "!has(self.fairnessKey) || !has(self.orderingKey) || (has(self.fairnessKey.header) ? self.fairnessKey.header : '') == (has(self.orderingKey.header) ? self.orderingKey.header : '')"
+                      - message: "limits.maxUnackedPerKey and limits.maxDeliveryRatePerKey need a key: set fairnessKey"
+                        rule: "!has(self.limits) || !has(self.limits.maxUnackedPerKey) && !has(self.limits.maxDeliveryRatePerKey) || has(self.fairnessKey) || has(self.orderingKey) || has(self.policy) && 'ordering-key' in self.policy"
+                      - message: "an ordering key already allows only one unacknowledged message per key: remove limits.maxUnackedPerKey"
+                        rule: "!has(self.limits) || !has(self.limits.maxUnackedPerKey) || !has(self.orderingKey) && !(has(self.policy) && 'ordering-key' in self.policy)"
+                      - message: "fairnessKey and limits cannot be combined with a fairness key or delivery limit in policy or arguments: set it in only one place"
+                        rule: "!has(self.fairnessKey) && !has(self.limits) || (!has(self.policy) || !('fairness-key' in self.policy) && !('max-unacked' in self.policy) && !('max-delivery-rate' in self.policy) && !('max-unacked-per-key' in self.policy) && !('max-delivery-rate-per-key' in self.policy)) && (!has(self.arguments) || !('x-fairness-key' in self.arguments) && !('x-max-unacked' in self.arguments) && !('x-max-delivery-rate' in self.arguments) && !('x-max-unacked-per-key' in self.arguments) && !('x-max-delivery-rate-per-key' in self.arguments))"
                       - message: "topology.queues: deadLetters.after needs the type quorum: set the field type"
                         rule: "!has(self.deadLetters) || !has(self.deadLetters.after) || has(self.type)"
                       - message: "topology.queues: only a binding of the kind Queue can name a namespace"
@@ -4108,7 +4192,7 @@ spec:
                       description: |-
                         Why this replica count was chosen: Idle, Paused, Depth, Backlog, Load, Unacked, Measuring,
                         MinReplicas, MaxReplicas, DownstreamSaturated, SingleActiveConsumer, OrderingKeys,
-                        Gathering, Stabilizing, Draining, RollingOut or CoolingDown. These reasons indicate a
+                        QueueLimits, Gathering, Stabilizing, Draining, RollingOut or CoolingDown. These reasons indicate a
                         problem and come with a message: StatisticsMissing, QueueMissing, TooManyQueues,
                         StreamQueue, TargetMissing, TargetTaken, TargetContested, RolloutFailed, ConsumersMissing or
                         ScaleRefused.

@@ -149,6 +149,10 @@ spec:
         policy: {max-length: 1000000}                  # can be changed on an existing queue
         bindings: [{exchange: events, routingKey: "invoice.#"}]
         deadLetters: {after: 5}                        # declares the queue invoices.dead-letters
+      - vhost: shop
+        name: exports
+        fairnessKey: {type: Header, header: customer}  # this and limits can be changed on an existing queue
+        limits: {maxUnacked: 100, maxDeliveryRate: 90/s, maxUnackedPerKey: 5, maxDeliveryRatePerKey: 30/m}
     bindings:
       - {vhost: shop, source: events, destination: amq.topic, destinationType: exchange, routingKey: "#", arguments: {team: billing}}
     policies:

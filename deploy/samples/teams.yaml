@@ -9,6 +9,12 @@ spec:
   name: invoices                 # default: the name of this object
   type: quorum                   # or classic, or stream
   orderingKey: {type: Header, header: customer}  # or {type: RoutingKey}
+  # fairnessKey: {type: Header, header: customer}  # shares the workers between keys, without ordering them
+  limits:                        # across all consumers; can be changed on an existing queue
+    maxUnacked: 100
+    maxDeliveryRate: 90/s
+    maxDeliveryRatePerKey: 30/m
+    # maxUnackedPerKey: 5        # requires fairnessKey instead of orderingKey
   arguments: {x-single-active-consumer: "false"}
   policy: {max-length: 1000000}  # can be changed on an existing queue
   exchanges:

@@ -97,6 +97,8 @@ fn queues_have_the_same_settings_in_both_kinds() {
     for field in [
         "type",
         "orderingKey",
+        "fairnessKey",
+        "limits",
         "arguments",
         "policy",
         "bindings",

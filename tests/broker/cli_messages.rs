@@ -103,7 +103,7 @@ fn messages_are_published_read_and_replayed() -> Result<()> {
     wait_until(HANG, || {
         Ok(orders.client.declare_queue("dead", true, true)?.0 == 1)
     })?;
-    ensure!(orders.output_of(&["replay", "dead", "--count", "5"])? == "moved 1 message\n");
+    ensure!(orders.output_of(&["replay", "dead", "--count", "5"])? == "replayed 1 message\n");
     ensure!(orders.client.declare_queue("orders", true, true)?.0 == 1);
     ensure!(orders.output_of(&["move", "orders", "dead"])? == "moved 1 message\n");
     ensure!(orders.client.declare_queue("dead", true, true)?.0 == 1);
@@ -575,7 +575,7 @@ fn team_moves_all_messages_that_fit_and_purges_the_rest() -> Result<()> {
     );
     assert_eq!(
         as_team(&["replay", "dead", "--all"])?.output,
-        "moved 0 messages\n"
+        "replayed 0 messages\n"
     );
 
     orders
@@ -893,6 +893,36 @@ fn move_empties_a_queue_whose_messages_have_one_ordering_key() -> Result<()> {
     assert_eq!(
         orders.output_of(&["move", "ordered", "dead", "--all"])?,
         "moved 50 messages\n"
+    );
+    Ok(())
+}
+
+#[test]
+fn move_ignores_the_limits_of_a_queue_without_consumers() -> Result<()> {
+    let mut orders = OrdersBroker::start()?;
+    orders.client.declare_queue_with("limited", |arguments| {
+        arguments.put("x-fairness-key", "routing-key");
+        arguments.put("x-max-unacked", 1);
+        arguments.put("x-max-delivery-rate-per-key", "1/d");
+    })?;
+    orders.client.confirm_select()?;
+    orders
+        .client
+        .publish_all((0..50).map(|_| (to_queue("limited"), true, b"job".to_vec())))?;
+    orders.client.wait_for_confirms(50)?;
+    orders.output_of(&["move", "limited", "--argument", "x-max-unacked=2"])?;
+    assert_eq!(
+        orders.output_of(&["move", "limited", "dead", "--count", "48"])?,
+        "moved 48 messages\n"
+    );
+
+    orders.client.consume("limited", false, 10)?;
+    let result = orders.run(&["move", "limited", "dead", "--all"])?;
+    assert_eq!(result.output, "moved 0 messages\n");
+    ensure!(
+        result.errors.contains("stop the consumers first"),
+        "{}",
+        result.errors
     );
     Ok(())
 }

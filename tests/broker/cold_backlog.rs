@@ -1,9 +1,6 @@
 //! Backlogs that grew among other traffic: their compaction, and reads from the disk.
 
-use std::fs::{self, File};
-
 use anyhow::{Result, ensure};
-use rustix::fs::{Advice, fadvise};
 use warren_amqp::BasicProperties;
 use warren_testkit::{Broker, Connection, DataDirectory, HANG, to_exchange, to_queue, wait_until};
 
@@ -31,24 +28,12 @@ fn publish_mixed(broker: &Broker, count: u64) -> Result<()> {
     Ok(())
 }
 
-/// Removes the log from the page cache. This has no effect on a file system in memory.
-fn drop_page_cache(directory: &DataDirectory) -> Result<()> {
-    for entry in fs::read_dir(directory.path().join("log"))? {
-        // The broker may have renamed a spare file.
-        if let Ok(file) = File::open(entry?.path()) {
-            file.sync_all()?;
-            fadvise(&file, 0, None, Advice::DontNeed)?;
-        }
-    }
-    Ok(())
-}
-
 /// Consumes the queue `mixed` from the disk, and checks the order. Returns the bytes that the disk has read.
 fn drain_cold(directory: &DataDirectory, broker: &Broker, count: u64) -> Result<u64> {
     let mut connection = Connection::with_channel(broker.address)?;
     // This reads the code for deliveries from the disk.
     connection.get("other")?;
-    drop_page_cache(directory)?;
+    directory.drop_page_cache()?;
     let before = broker.disk_read_bytes()?;
     connection.consume("mixed", true, 0)?;
     for number in 0..count {
@@ -159,7 +144,7 @@ fn backlog_on_the_disk_has_a_head_message_timestamp() -> Result<()> {
     }
     broker.stop()?;
     let broker = Broker::start(&directory)?;
-    drop_page_cache(&directory)?;
+    directory.drop_page_cache()?;
     let check = |seconds: u64| {
         let queue = broker.api("/api/queues/%2F/old")?;
         ensure!(queue["head_message_timestamp"] == seconds, "{queue}");

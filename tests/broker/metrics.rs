@@ -491,3 +491,20 @@ fn streams_retry_queues_and_unread_reply_queues_need_no_consumers() -> Result<()
     }
     Ok(())
 }
+
+#[test]
+fn busiest_keys_and_the_limit_of_a_queue_are_reported() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
+    use_optional_features(&broker)?;
+    let page = page(&broker, "/metrics/detailed?family=queue_metrics")?;
+    for (family, label, expected) in [
+        ("keys", "", 1.0),
+        ("key_messages", ",key=\"limited\"", 2.0),
+        ("limited", ",limit=\"max-delivery-rate\"", 1.0),
+    ] {
+        let sample = format!("warren_queue_{family}{{vhost=\"/\",queue=\"limited\"{label}}}");
+        assert_eq!(value(&page, &sample), Some(expected), "{sample}");
+    }
+    Ok(())
+}

@@ -16,6 +16,7 @@ mod consumer_timeout;
 mod dead_letter_changes;
 mod dead_letters;
 mod definitions;
+mod fair_queues;
 mod hostile_names;
 mod identity;
 mod legacy_encodings;

@@ -176,7 +176,7 @@ fn killed_leader_is_replaced_before_the_election_timeout() -> Result<()> {
 }
 
 /// Starts a cluster that accepts sidecars, and waits for their claims until the test hangs.
-fn cluster_for_sidecars(files: &PodFiles, cluster_settings: &str) -> Result<Cluster> {
+pub(crate) fn cluster_for_sidecars(files: &PodFiles, cluster_settings: &str) -> Result<Cluster> {
     let claim_timeout = (HANG / 3).as_millis();
     let tls = files.broker_config((Ipv4Addr::LOCALHOST, 0).into());
     let config = format!("claim_timeout_ms = {claim_timeout}\n{tls}");

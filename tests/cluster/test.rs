@@ -3,6 +3,7 @@
 mod clocks;
 mod copies;
 mod definitions;
+mod fair_queues;
 mod lost_followers;
 mod lost_packets;
 mod old_volumes;

@@ -263,6 +263,45 @@ async fn policy_of_a_queue_follows_its_settings() -> Result<()> {
 }
 
 #[tokio::test]
+async fn fairness_and_limits_change_on_a_queue_with_a_backlog() -> Result<()> {
+    let mut managed = ManagedBroker::new()?;
+    let with_queues = |queues: Value| declared(json!([]), "", json!({"queues": queues}));
+    let key = json!({"type": "Header", "header": "tenant"});
+    let plain = with_queues(json!([{"name": "q"}]))?;
+    managed.synchronize(&plain).await?;
+    managed.publish("q").await?;
+
+    let path = "/api/queues/%2F/q";
+    for rate in ["30/m", "90/s"] {
+        let limits = json!({"maxUnacked": 9, "maxDeliveryRate": rate, "maxUnackedPerKey": 2, "maxDeliveryRatePerKey": "1/s"});
+        let queues = json!([
+            {"name": "q", "fairnessKey": key, "limits": limits},
+            {"name": "ordered", "orderingKey": key, "limits": {"maxDeliveryRatePerKey": rate}},
+        ]);
+        let report = managed.synchronize(&with_queues(queues)?).await?;
+        assert!(report.topology.is_empty(), "{report:?}");
+        // An application can still declare the queue without arguments.
+        managed
+            .request_by_user(Method::PUT, path, json!({"durable": true}))
+            .await?;
+        let found = managed
+            .request_by_user(Method::GET, path, Value::Null)
+            .await?;
+        assert_eq!(
+            found["effective_policy_definition"]["max-delivery-rate"],
+            rate
+        );
+        assert!(found["keys"].is_object(), "{found}");
+    }
+
+    assert_eq!(
+        managed.synchronize(&plain).await?.deleted,
+        ["policy q in /"]
+    );
+    Ok(())
+}
+
+#[tokio::test]
 async fn removed_queue_with_messages_keeps_its_dead_letters() -> Result<()> {
     let mut managed = ManagedBroker::new()?;
     let with_queues = |queues: Value| {

@@ -12,10 +12,10 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
-use warren_amqp::basic;
+use warren_amqp::{Table, ToServer, basic, queue};
 use warren_testkit::command::output_of;
 use warren_testkit::machine::packages::install_missing;
-use warren_testkit::{Broker, Connection, DataDirectory, Settings, to_queue};
+use warren_testkit::{Broker, Connection, DataDirectory, Settings, to_exchange, to_queue};
 
 /// Counts instructions per message, with one column for each broker.
 #[derive(Debug, Parser)]
@@ -32,6 +32,8 @@ struct Scenario {
     /// Publishes per round trip. With 1, the cost of waking the broker's tasks dominates.
     window: u16,
     rounds: u64,
+    /// Number of routing keys in a fair queue, or 0 for a queue without a fairness key.
+    fair_keys: u16,
 }
 
 /// Under Valgrind, `prctl(PR_GET_AUXV)` returns Valgrind's own addresses, which crashes rustix. strace
@@ -39,8 +41,17 @@ struct Scenario {
 const LAUNCHER: &str = "strace -D -qq -o /dev/null -e trace=prctl -e inject=prctl:error=EINVAL \
                         valgrind --quiet --tool=callgrind";
 
+/// Body size, window, rounds and fair keys of each [`Scenario`].
+const SCENARIOS: [(usize, u16, u64, u16); 4] = [
+    (16, 1, 500, 0),
+    (16, 100, 200, 0),
+    (1_024, 100, 200, 0),
+    (16, 100, 200, 100),
+];
+
 const PHASES: [&str; 3] = ["publish", "deliver", "ack"];
 const QUEUE: &str = "jobs";
+const FANOUT: &str = "amq.fanout";
 
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
@@ -49,12 +60,13 @@ fn main() -> Result<()> {
         println!("column {}: {}", column + 1, broker.display());
     }
     for is_persistent in [false, true] {
-        for (body_bytes, window, rounds) in [(16, 1, 500), (16, 100, 200), (1_024, 100, 200)] {
+        for (body_bytes, window, rounds, fair_keys) in SCENARIOS {
             let scenario = Scenario {
                 is_persistent,
                 body_bytes,
                 window,
                 rounds,
+                fair_keys,
             };
             let mut columns = Vec::new();
             for broker in &arguments.brokers {
@@ -65,7 +77,7 @@ fn main() -> Result<()> {
             } else {
                 "transient"
             };
-            println!("{mode}, {body_bytes} B, {window} per round trip");
+            println!("{mode}, {body_bytes} B, {window} per round trip, {fair_keys} fair keys");
             for (row, phase) in PHASES.iter().enumerate() {
                 let cells: String = columns.iter().map(|it| format!("{:>9}", it[row])).collect();
                 println!("  {phase:<8}{cells}");
@@ -89,7 +101,14 @@ fn measure(program: &Path, scenario: Scenario) -> Result<[u64; 3]> {
     };
     let broker = Broker::start_with(&directory, settings)?;
     let mut client = Connection::with_channel(broker.address)?;
-    client.declare_queue(QUEUE, true, false)?;
+    let keys: Vec<String> = (0..scenario.fair_keys).map(|key| key.to_string()).collect();
+    let mut routes: Vec<_> = keys.iter().map(|key| to_exchange(FANOUT, key)).collect();
+    if routes.is_empty() {
+        routes.push(to_queue(QUEUE));
+        client.declare_queue(QUEUE, true, false)?;
+    } else {
+        declare_fair_queue(&mut client)?;
+    }
     client.confirm_select()?;
 
     let window = u64::from(scenario.window);
@@ -106,7 +125,8 @@ fn measure(program: &Path, scenario: Scenario) -> Result<[u64; 3]> {
 
     let body = vec![7; scenario.body_bytes];
     for round in 0..scenario.rounds {
-        let batch = (0..window).map(|_| (to_queue(QUEUE), scenario.is_persistent, body.clone()));
+        let routes = routes.iter().cycle().take(scenario.window.into());
+        let batch = routes.map(|route| (*route, scenario.is_persistent, body.clone()));
         client.publish_all(batch)?;
         client.wait_for_confirms_after(round * window, (round + 1) * window)?;
     }
@@ -133,6 +153,21 @@ fn measure(program: &Path, scenario: Scenario) -> Result<[u64; 3]> {
     let (ready, _) = client.declare_queue(QUEUE, true, true)?;
     ensure!(ready == 0, "{ready} messages were not delivered");
     Ok([publish, deliver, take_count()?])
+}
+
+fn declare_fair_queue(client: &mut Connection) -> Result<()> {
+    client.declare_queue_with(QUEUE, |arguments| {
+        arguments.put("x-fairness-key", "routing-key");
+    })?;
+    let bind = queue::Bind {
+        queue: QUEUE,
+        exchange: FANOUT,
+        routing_key: "",
+        no_wait: false,
+        arguments: Table::default(),
+    };
+    client.call(1, ToServer::QueueBind(bind))?;
+    Ok(())
 }
 
 /// Reads the number of instructions from a Callgrind profile.

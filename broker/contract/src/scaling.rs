@@ -76,6 +76,8 @@ pub enum Reason {
     SingleActiveConsumer,
     /// More pods would wait for messages with the same ordering key.
     OrderingKeys,
+    /// More pods would wait for the queue's limit on unacknowledged messages or on the delivery rate.
+    QueueLimits,
     /// Waiting for a burst to end before scaling out.
     Gathering,
     /// Waiting out the scale-in stabilization window, or for the last scale-out to take effect.
@@ -165,6 +167,9 @@ impl Reason {
             }
             Self::SingleActiveConsumer => "the queue serves one consumer at a time",
             Self::OrderingKeys => "more pods would wait for messages with the same ordering key",
+            Self::QueueLimits => {
+                "more pods would sit idle, because the queue limits its delivery rate or its unacknowledged messages"
+            }
             Self::Gathering => "the operator is waiting to see the size of a burst",
             Self::Stabilizing => {
                 "the operator is waiting for a recent change in load or pods to settle"
@@ -204,6 +209,7 @@ impl Reason {
             Self::DownstreamSaturated => "DownstreamSaturated",
             Self::SingleActiveConsumer => "SingleActiveConsumer",
             Self::OrderingKeys => "OrderingKeys",
+            Self::QueueLimits => "QueueLimits",
             Self::Gathering => "Gathering",
             Self::Stabilizing => "Stabilizing",
             Self::Draining => "Draining",

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub const PATH: &str = "/api/warren/statistics";
 
 /// A line of the stream.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "kind", rename_all = "snake_case")]
 #[cfg_attr(feature = "schema", schemars(rename = "StatisticsLine"))]
@@ -47,7 +47,7 @@ pub enum Line {
 }
 
 /// The state of a requested queue.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(untagged)]
 pub enum QueueSnapshot {
@@ -64,7 +64,7 @@ pub enum QueueSnapshot {
 
 /// Statistics of a queue. The counters grow until the broker restarts or the queue is declared again.
 // Give new fields a default. Otherwise an older broker's queues would be read as `QueueSnapshot::Missing`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Statistics {
     /// When the snapshot was taken, in Unix milliseconds on the broker's clock.
@@ -88,9 +88,19 @@ pub struct Statistics {
     pub completed: u64,
     /// Integral of `unacked` over time, in message-milliseconds.
     pub unacked_message_ms: u64,
-    /// How many messages can be processed concurrently. Null (unlimited) if the queue has no ordering key.
+    /// How many messages can be processed concurrently. Null (unlimited) if the queue has neither an ordering key nor a
+    /// limit on unacknowledged messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parallel: Option<u64>,
+    /// True if `max-unacked` or `max-unacked-per-key` determines `parallel`, rather than the ordering key.
+    #[serde(default)]
+    pub parallel_is_limit: bool,
+    /// The most deliveries per second that the rate limits allow for the keys that have messages. Null if there is no rate limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_per_second: Option<f64>,
+    /// True if messages are ready, but a rate limit allows none of them to be delivered right now.
+    #[serde(default)]
+    pub rate_limited: bool,
     /// True if the queue delivers to one consumer at a time.
     pub single_active_consumer: bool,
     /// True if the queue is a stream. `ready` then also counts consumed messages.

@@ -8,7 +8,7 @@ use crate::members::{Member, Role};
 use crate::queue_restore::Report;
 use crate::queues::{Diagnosis, Severity, Verdict};
 use crate::scaling::Reason;
-use crate::statistics::Line;
+use crate::statistics::{Line, QueueSnapshot, Statistics};
 
 /// Reads a response after adding an unknown field to it.
 fn read<T: DeserializeOwned>(mut response: Value) -> T {
@@ -36,6 +36,24 @@ fn unknown_fields_and_variants_are_tolerated() {
 
     assert_eq!(read::<Line>(json!({"kind": "weather"})), Line::Unknown);
     assert_eq!(Reason::named("Weather"), None);
+}
+
+#[test]
+fn delivery_limits_are_optional_in_statistics() {
+    let line = |max_per_second| Line::Queue {
+        vhost: "/".into(),
+        name: "q".into(),
+        snapshot: QueueSnapshot::Present(Statistics {
+            max_per_second,
+            ..Statistics::default()
+        }),
+    };
+    let mut response = json!(line(Some(0.5)));
+    assert_eq!(read::<Line>(response.clone()), line(Some(0.5)));
+    for field in ["parallel_is_limit", "max_per_second", "rate_limited"] {
+        response.as_object_mut().unwrap().remove(field).unwrap();
+    }
+    assert_eq!(read::<Line>(response), line(None));
 }
 
 #[test]

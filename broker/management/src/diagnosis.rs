@@ -3,13 +3,16 @@
 //! A fault needs a fact: a reached limit, a dropped message, a message that keeps coming back, or consumers that are missing.
 //! Age and rates only help to explain a backlog, because parked queues, streams and long jobs are normal.
 
+use serde_json::Value as Json;
 use warren_contract::queues::{Diagnosis, Verdict};
 use warren_engine::statistics::QueueReport;
 use warren_engine::statistics::queue_history::QueuePoint;
 use warren_queue::{
-    Contents, DeadLetterReason, DeadLettering, KeyStatistics, Overflow, QueueKind, QueueSettings,
-    Redeliveries,
+    Contents, DeadLetterReason, DeadLettering, KeyStatistics, LimitedBy, Overflow, QueueKind,
+    QueueSettings, Redeliveries,
 };
+
+use crate::statistics_json::limit_value;
 
 /// How long a fact counts after it happened, in milliseconds. Kubernetes waits up to five minutes before it restarts a
 /// crashing consumer.
@@ -74,8 +77,10 @@ pub(crate) struct QueueFacts {
     /// Age of the oldest ready or unacknowledged message.
     pub(crate) oldest_age_ms: u64,
     pub(crate) rates: MeanRates,
-    /// The keys that hold up messages, in an ordered queue.
+    /// Present if the queue has an ordering key or a fairness key.
     pub(crate) keys: Option<KeyStatistics>,
+    /// What keeps all ready messages from being delivered right now.
+    pub(crate) limited_by: Option<LimitedBy>,
     /// True if the dead letters of other queues are routed to this one.
     pub(crate) collects_dead_letters: bool,
     /// True if `warren move` has given the name of this queue to a new one.
@@ -128,6 +133,7 @@ impl QueueFacts {
             oldest_age_ms: queue.oldest.map_or(0, |oldest| oldest.age_ms),
             rates,
             keys: queue.keys.clone(),
+            limited_by: queue.limited_by,
             collects_dead_letters: false,
             is_replaced: report.record.is_replaced(),
         }
@@ -197,6 +203,8 @@ impl QueueFacts {
             sentences.extend(self.loss.map(|loss| loss.explain().to_owned()));
         }
         if matches!(verdict, Verdict::Backlog | Verdict::Healthy) {
+            sentences.extend(self.explain_limit());
+            sentences.extend(self.explain_index());
             sentences.extend(self.explain_progress());
         }
         Diagnosis {
@@ -282,17 +290,13 @@ impl QueueFacts {
                 "Clients hold {} and have acknowledged none for {time}.",
                 messages(unacked)
             ))
-        } else if ready == 0 || self.consumers == 0 || self.settings.kind == QueueKind::Stream {
+        } else if ready == 0
+            || self.consumers == 0
+            || self.settings.kind == QueueKind::Stream
+            // The rates would blame the consumers for what a limit or the order imposes.
+            || self.bottleneck().is_some()
+        {
             None
-        } else if let Some(keys) = self.blocking_keys() {
-            let busiest = keys
-                .busiest
-                .iter()
-                .map(|(key, count)| format!("{key} ({})", number(*count)));
-            Some(format!(
-                "Most are behind an earlier message with the same key: {}.",
-                busiest.collect::<Vec<_>>().join(", ")
-            ))
         } else if published > settled {
             Some(format!("Consumers are falling behind: {rates}."))
         } else if published < settled {
@@ -303,11 +307,67 @@ impl QueueFacts {
         }
     }
 
-    /// Returns the ordering keys if they hold up most of the backlog.
-    fn blocking_keys(&self) -> Option<&KeyStatistics> {
-        self.keys
-            .as_ref()
-            .filter(|keys| keys.behind * 2 > self.messages.ready)
+    /// Returns the limit that holds up most of the backlog.
+    fn bottleneck(&self) -> Option<LimitedBy> {
+        if self.limited_by.is_some() {
+            return self.limited_by;
+        }
+        let keys = self.keys.as_ref()?;
+        if keys.blocked * 2 <= self.messages.ready {
+            return None;
+        }
+        keys.busiest.iter().find_map(|key| key.limited_by)
+    }
+
+    fn explain_limit(&self) -> Option<String> {
+        let limit = self.bottleneck()?;
+        let setting = match limit_value(limit, &self.settings) {
+            Some(Json::String(rate)) => format!("{} limit of {rate}", limit.name()),
+            Some(count) => format!("{} limit of {count}", limit.name()),
+            None => format!("{} limit", limit.name()),
+        };
+        let cause = match limit {
+            LimitedBy::MaxUnacked | LimitedBy::MaxDeliveryRate => {
+                return Some(format!("The queue is at its {setting}."));
+            }
+            LimitedBy::MaxUnackedPerKey | LimitedBy::MaxDeliveryRatePerKey => {
+                format!("Most belong to keys that are at the {setting}")
+            }
+            LimitedBy::OrderingKey => {
+                "Most are behind an earlier message with the same key".to_owned()
+            }
+        };
+        let busiest = self.keys.iter().flat_map(|keys| &keys.busiest);
+        let held_up: Vec<String> = busiest
+            .filter(|key| key.limited_by.is_some() && key.ready > 0)
+            .map(|key| {
+                format!(
+                    "{} ({})",
+                    key.name.as_deref().unwrap_or("no key"),
+                    number(key.ready)
+                )
+            })
+            .collect();
+        if held_up.is_empty() {
+            return Some(format!("{cause}."));
+        }
+        Some(format!("{cause}: {}.", held_up.join(", ")))
+    }
+
+    fn explain_index(&self) -> Option<String> {
+        let keys = self.keys.as_ref().filter(|keys| keys.unindexed > 0)?;
+        Some(if keys.is_full {
+            format!(
+                "The key index is full with {}, so {} for a key to finish.",
+                counted(keys.count, "key"),
+                are_waiting(keys.unindexed, "later message")
+            )
+        } else {
+            format!(
+                "The backlog is being indexed by key, with {} to go.",
+                messages(keys.unindexed)
+            )
+        })
     }
 
     fn remedy(&self, verdict: Verdict) -> &'static str {
@@ -343,13 +403,28 @@ impl QueueFacts {
                 "Inspect the messages, and replay them once you have fixed the cause."
             }
             Verdict::Backlog if self.messages.ready == 0 => "",
-            Verdict::Backlog
-                if self.settings.single_active_consumer || self.blocking_keys().is_some() =>
-            {
-                "If this lasts, make the consumers faster. Adding more won't help, because they have to keep the order."
-            }
-            Verdict::Backlog => "If this lasts, check that no consumer hangs, and add more.",
+            Verdict::Backlog => self.backlog_remedy(),
             Verdict::Parked | Verdict::Healthy | Verdict::Unknown => "",
+        }
+    }
+
+    fn backlog_remedy(&self) -> &'static str {
+        const KEEP_ORDER: &str = "If this lasts, make the consumers faster. Adding more won't help, because they have to keep the order.";
+        match self.bottleneck() {
+            Some(LimitedBy::MaxUnacked | LimitedBy::MaxUnackedPerKey)
+                if self.unsettled_ms >= SLOW_ACK_MS =>
+            {
+                "Deliveries resume when a message is acknowledged. If jobs shouldn't take this long, check that no consumer hangs."
+            }
+            Some(LimitedBy::MaxUnacked | LimitedBy::MaxDeliveryRate) => {
+                "More consumers won't help. To deliver faster, raise the limit."
+            }
+            Some(LimitedBy::MaxUnackedPerKey | LimitedBy::MaxDeliveryRatePerKey) => {
+                "More consumers won't help those keys. To deliver their messages faster, raise the limit."
+            }
+            Some(LimitedBy::OrderingKey) => KEEP_ORDER,
+            None if self.settings.single_active_consumer => KEEP_ORDER,
+            None => "If this lasts, check that no consumer hangs, and add more.",
         }
     }
 }
@@ -419,6 +494,8 @@ fn duration(seconds: f64) -> String {
 #[cfg(test)]
 mod tests {
     use warren_contract::queues::Severity;
+    use warren_model::queue_settings::Rate;
+    use warren_queue::KeyLoad;
 
     use super::*;
 
@@ -560,17 +637,81 @@ mod tests {
             assert_eq!(queue.verdict(), Verdict::Backlog);
             assert_eq!(queue.explain_progress().as_deref(), Some(expected));
         }
-        queue.keys = Some(KeyStatistics {
-            busy: 2,
-            behind: 5_000,
-            busiest: vec![("c42".into(), 4_900), ("c7".into(), 100)],
-        });
+        queue.keys = Some(two_keys(LimitedBy::OrderingKey));
         assert!(
             queue
                 .diagnosis()
                 .explanation
-                .ends_with("the same key: c42 (4,900), c7 (100).")
+                .ends_with("the same key: c42 (4,900), no key (100).")
         );
+    }
+
+    fn two_keys(limit: LimitedBy) -> KeyStatistics {
+        let key = |name: Option<&str>, ready| KeyLoad {
+            name: name.map(Box::from),
+            ready,
+            unacked: 1,
+            limited_by: Some(limit),
+        };
+        KeyStatistics {
+            count: 2,
+            blocked: 5_000,
+            unindexed: 0,
+            is_full: false,
+            busiest: vec![key(Some("c42"), 4_900), key(None, 100)],
+        }
+    }
+
+    #[test]
+    fn limit_explains_a_backlog_instead_of_the_consumers() {
+        let mut queue = queue(6_000, 2, 3);
+        queue.rates = MeanRates {
+            published: 29.0,
+            settled: 0.5,
+        };
+        queue.settings.limits.max_rate = Rate::parse("30/m");
+        queue.limited_by = Some(LimitedBy::MaxDeliveryRate);
+        let diagnosis = queue.diagnosis();
+        assert_eq!(diagnosis.severity, Severity::Notice);
+        assert_eq!(
+            diagnosis.explanation,
+            "6,000 messages are waiting, the oldest for 60 s. The queue is at its max-delivery-rate limit of 30/m."
+        );
+        assert!(diagnosis.remedy.starts_with("More consumers won't help."));
+
+        queue.limited_by = None;
+        queue.settings.key_limits.max_unacked = Some(1);
+        queue.keys = Some(two_keys(LimitedBy::MaxUnackedPerKey));
+        assert!(queue.diagnosis().explanation.ends_with(
+            "Most belong to keys that are at the max-unacked-per-key limit of 1: c42 (4,900), no key (100)."
+        ));
+
+        queue.consumers = 0;
+        assert_eq!(queue.verdict(), Verdict::NoConsumers);
+    }
+
+    #[test]
+    fn unindexed_messages_are_explained() {
+        let mut queue = queue(300_000, 0, 1);
+        for (is_full, expected) in [
+            (
+                false,
+                "The backlog is being indexed by key, with 50,000 messages to go.",
+            ),
+            (
+                true,
+                "The key index is full with 250,000 keys, so 50,000 later messages are waiting for a key to finish.",
+            ),
+        ] {
+            queue.keys = Some(KeyStatistics {
+                count: 250_000,
+                blocked: 0,
+                unindexed: 50_000,
+                is_full,
+                busiest: Vec::new(),
+            });
+            assert!(queue.diagnosis().explanation.ends_with(expected));
+        }
     }
 
     #[test]

@@ -10,7 +10,7 @@ use warren_engine::statistics::{
 };
 use warren_json::tables::{of_table, of_value};
 use warren_platform::wall_clock;
-use warren_queue::{Contents, QueueCounters, QueueSample};
+use warren_queue::{Contents, KeyStatistics, LimitedBy, QueueCounters, QueueSample, QueueSettings};
 use warren_server::HoldReason;
 use warren_session::{ChannelCounters, SessionStatistics};
 
@@ -195,16 +195,10 @@ pub(crate) fn put_queue(out: &mut Fields, report: &QueueReport, rates: &Rates) {
     ];
     out.extend(fields.map(|(name, value)| (name.to_owned(), value)));
     if let Some(keys) = &of.keys {
-        let busiest = keys
-            .busiest
-            .iter()
-            .map(|(key, messages)| json!({ "key": key, "messages": messages }));
-        let shown = json!({
-            "busy": keys.busy,
-            "messages": keys.behind,
-            "busiest": busiest.collect::<Vec<_>>(),
-        });
-        out.insert("ordering_keys".to_owned(), shown);
+        out.insert("keys".to_owned(), queue_keys(keys));
+    }
+    if let Some(limit) = of.limited_by {
+        out.insert("limited_by".to_owned(), limit.name().into());
     }
     if let Some(last_active_ms) = of.last_active_ms {
         out.insert("idle_since".to_owned(), date_time(last_active_ms).into());
@@ -216,6 +210,52 @@ pub(crate) fn put_queue(out: &mut Fields, report: &QueueReport, rates: &Rates) {
         out.insert("online".to_owned(), json!([node::name()]));
     }
     MessageStats::of_queue(&of.counters, &sample.counters).put_into(out, rates);
+}
+
+fn queue_keys(keys: &KeyStatistics) -> Json {
+    let busiest = keys.busiest.iter().map(|key| {
+        json!({
+            "key": key.name,
+            "ready": key.ready,
+            "unacked": key.unacked,
+            "limited_by": key.limited_by.map(LimitedBy::name),
+        })
+    });
+    json!({
+        "count": keys.count,
+        "blocked": keys.blocked,
+        "unindexed": keys.unindexed,
+        "busiest": busiest.collect::<Vec<_>>(),
+    })
+}
+
+/// Adds `limits`, the effective limits on a queue's deliveries by policy key, unless it has none.
+pub(crate) fn put_limits(out: &mut Fields, settings: &QueueSettings) {
+    let mut limits = Map::new();
+    for limit in [
+        LimitedBy::MaxUnacked,
+        LimitedBy::MaxDeliveryRate,
+        LimitedBy::MaxUnackedPerKey,
+        LimitedBy::MaxDeliveryRatePerKey,
+    ] {
+        if let Some(value) = limit_value(limit, settings) {
+            limits.insert(limit.name().to_owned(), value);
+        }
+    }
+    if !limits.is_empty() {
+        out.insert("limits".to_owned(), limits.into());
+    }
+}
+
+/// Returns the value of a limit as a policy would set it, or `None` if it isn't set.
+pub(crate) fn limit_value(limit: LimitedBy, settings: &QueueSettings) -> Option<Json> {
+    Some(match limit {
+        LimitedBy::MaxUnacked => settings.limits.max_unacked?.into(),
+        LimitedBy::MaxDeliveryRate => settings.limits.max_rate?.to_string().into(),
+        LimitedBy::MaxUnackedPerKey => settings.key_limits.max_unacked?.into(),
+        LimitedBy::MaxDeliveryRatePerKey => settings.key_limits.max_rate?.to_string().into(),
+        LimitedBy::OrderingKey => return None,
+    })
 }
 
 /// Converts a connection to JSON. Until it has authenticated, only socket details are available.

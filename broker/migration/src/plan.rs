@@ -502,6 +502,10 @@ fn check_behaviour(facts: &Facts<'_>, queues: &[SourceQueue], plan: &mut Plan) {
         hashing.map(|it| label(&it.vhost, &it.name)).collect(),
         "hash exchanges will send most keys to different queues. If order matters, drain those queues before the cutover",
     );
+    warn(
+        facts.queues(|_, it| it.limits.max_rate.or(it.key_limits.max_rate).is_some()),
+        "the backlog can leave the source only as fast as max-delivery-rate or max-delivery-rate-per-key allows. Drain those queues before the cutover",
+    );
     plan.warnings.extend(facts.nack_warning());
 }
 

@@ -184,7 +184,7 @@ pub struct ConsumerStatus {
 
     /// Why this replica count was chosen: Idle, Paused, Depth, Backlog, Load, Unacked, Measuring,
     /// MinReplicas, MaxReplicas, DownstreamSaturated, SingleActiveConsumer, OrderingKeys,
-    /// Gathering, Stabilizing, Draining, RollingOut or CoolingDown. These reasons indicate a
+    /// QueueLimits, Gathering, Stabilizing, Draining, RollingOut or CoolingDown. These reasons indicate a
     /// problem and come with a message: StatisticsMissing, QueueMissing, TooManyQueues,
     /// StreamQueue, TargetMissing, TargetTaken, TargetContested, RolloutFailed, ConsumersMissing or
     /// ScaleRefused.

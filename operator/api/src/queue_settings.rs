@@ -34,6 +34,35 @@ pub const DEAD_LETTERS_SUFFIX: &str = ".dead-letters";
     ),
     validation = Rule::new("!has(self.deadLetters) || !has(self.deadLetters.after) || !(has(self.policy) && 'delivery-limit' in self.policy) && !(has(self.arguments) && 'x-delivery-limit' in self.arguments)").message(
         "deadLetters.after sets the delivery limit: remove it, or remove delivery-limit from policy and x-delivery-limit from arguments"
+    ),
+    validation = Rule::new("!has(self.type) || self.type != 'stream' || !has(self.fairnessKey) && !has(self.limits)").message(
+        "a stream cannot have fairnessKey or limits, because each consumer reads all messages: use a quorum or classic queue"
+    ),
+    validation = Rule::new(
+        "!has(self.fairnessKey) || !has(self.orderingKey) || \
+         (has(self.fairnessKey.header) ? self.fairnessKey.header : '') == (has(self.orderingKey.header) ? self.orderingKey.header : '')"
+    ).message(
+        "fairnessKey and orderingKey must be the same, because a queue has only one set of keys: remove fairnessKey"
+    ),
+    validation = Rule::new(
+        "!has(self.limits) || !has(self.limits.maxUnackedPerKey) && !has(self.limits.maxDeliveryRatePerKey) || \
+         has(self.fairnessKey) || has(self.orderingKey) || has(self.policy) && 'ordering-key' in self.policy"
+    ).message(
+        "limits.maxUnackedPerKey and limits.maxDeliveryRatePerKey need a key: set fairnessKey"
+    ),
+    validation = Rule::new(
+        "!has(self.limits) || !has(self.limits.maxUnackedPerKey) || !has(self.orderingKey) && !(has(self.policy) && 'ordering-key' in self.policy)"
+    ).message(
+        "an ordering key already allows only one unacknowledged message per key: remove limits.maxUnackedPerKey"
+    ),
+    validation = Rule::new(
+        "!has(self.fairnessKey) && !has(self.limits) || \
+         (!has(self.policy) || !('fairness-key' in self.policy) && !('max-unacked' in self.policy) && !('max-delivery-rate' in self.policy) && \
+         !('max-unacked-per-key' in self.policy) && !('max-delivery-rate-per-key' in self.policy)) && \
+         (!has(self.arguments) || !('x-fairness-key' in self.arguments) && !('x-max-unacked' in self.arguments) && !('x-max-delivery-rate' in self.arguments) && \
+         !('x-max-unacked-per-key' in self.arguments) && !('x-max-delivery-rate-per-key' in self.arguments))"
+    ).message(
+        "fairnessKey and limits cannot be combined with a fairness key or delivery limit in policy or arguments: set it in only one place"
     )
 )]
 pub struct QueueSettings {
@@ -49,7 +78,18 @@ pub struct QueueSettings {
     /// Delivers messages that share a key in order, one at a time. Can't be changed once the queue
     /// exists. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ordering_key: Option<OrderingKey>,
+    pub ordering_key: Option<MessageKey>,
+
+    /// Shares the consumers evenly between keys, such as tenants, so that one key's backlog doesn't
+    /// delay the others. You can add or change it on a live queue. Like `policy`, it replaces any
+    /// other policy that matches the queue. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fairness_key: Option<MessageKey>,
+
+    /// Limits deliveries across all consumers. You can add or change limits on a live queue.
+    /// Like `policy`, they replace any other policy that matches the queue. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limits: Option<DeliveryLimits>,
 
     /// Extra RabbitMQ queue arguments, such as x-max-priority. Values are integers or strings;
     /// "true" and "false" become booleans. Can't be changed once the queue exists.
@@ -86,15 +126,15 @@ pub enum QueueType {
     Stream,
 }
 
-/// The part of a message that groups it for ordered delivery.
+/// The part of a message that groups it for ordered or fair delivery.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[x_kube(validation = Rule::new("has(self.header) == (self.type == 'Header')").message(
-    "orderingKey: the type Header needs the name of a header, and only this type"
+    "the type Header needs the name of a header, and only this type"
 ))]
-pub struct OrderingKey {
+pub struct MessageKey {
     /// Where the key comes from: RoutingKey, or Header to use a message header.
     #[serde(rename = "type")]
-    pub type_: OrderingKeyType,
+    pub type_: MessageKeyType,
 
     /// Header to use as the key, such as customer. Only for type Header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -102,25 +142,62 @@ pub struct OrderingKey {
     pub header: Option<String>,
 }
 
-impl OrderingKey {
-    /// Returns the value for the `x-ordering-key` queue argument.
+impl MessageKey {
+    /// Returns the key as a queue argument or policy writes it, such as `header:customer`.
     pub fn argument(&self) -> String {
         match self.type_ {
-            OrderingKeyType::RoutingKey => "routing-key".to_owned(),
-            OrderingKeyType::Header => {
+            MessageKeyType::RoutingKey => "routing-key".to_owned(),
+            MessageKeyType::Header => {
                 format!("header:{}", self.header.as_deref().unwrap_or_default())
             }
         }
     }
 }
 
-/// Where an ordering key comes from.
+/// Where a message's key comes from.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OrderingKeyType {
+pub enum MessageKeyType {
     /// The message's routing key.
     RoutingKey,
     /// A message header.
     Header,
+}
+
+/// Limits on a queue's deliveries.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct DeliveryLimits {
+    /// Maximum number of unacknowledged messages. Consumers must acknowledge messages. Default:
+    /// unlimited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = u32::MAX))]
+    pub max_unacked: Option<i64>,
+
+    /// Maximum delivery rate, such as 90/s, 30/m or 100/15m. The units are s, m, h and d.
+    /// Deliveries are evenly spaced, and redeliveries count. Default: unlimited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 15))]
+    #[x_kube(validation = rate_rule())]
+    pub max_delivery_rate: Option<String>,
+
+    /// Like `maxUnacked`, for each key. Requires `fairnessKey`, and can't be combined with
+    /// `orderingKey`. Default: unlimited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = u32::MAX))]
+    pub max_unacked_per_key: Option<i64>,
+
+    /// Like `maxDeliveryRate`, for each key. Requires `fairnessKey` or `orderingKey`. Default:
+    /// unlimited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 15))]
+    #[x_kube(validation = rate_rule())]
+    pub max_delivery_rate_per_key: Option<String>,
+}
+
+fn rate_rule() -> kube::core::Rule {
+    kube::core::Rule::new("self.matches('^[1-9][0-9]{0,8}/([1-9][0-9]{0,3})?[smhd]$')").message(
+        "a rate must be a count and a period in s, m, h or d, such as 90/s, 30/m or 100/15m",
+    )
 }
 
 /// Binds the queue to an exchange.

@@ -19,7 +19,7 @@
 //! | `queues` | the queues that a workload's names and patterns select |
 //! | `queue_load` | the pods that one queue needs |
 //! | `rates`, `need` | measured arrival and service rates; a fractional pod count with its reason |
-//! | `absence`, `backlog`, `history`, `postponed`, `saturation` | detectors for missing consumers, bursts, idle time, postponed jobs and a saturated downstream |
+//! | `absence`, `backlog`, `history`, `postponed`, `rate_limit`, `saturation` | detectors for missing consumers, bursts, idle time, postponed jobs, a reached rate limit and a saturated downstream |
 //! | `workload`, `statistics` | the inputs from the user and from the broker |
 //! | `queue_selector` | queue names and patterns |
 
@@ -32,6 +32,7 @@ mod postponed;
 mod queue_load;
 mod queue_selector;
 mod queues;
+mod rate_limit;
 mod rates;
 mod saturation;
 mod statistics;

@@ -44,6 +44,13 @@ impl Need {
         }
     }
 
+    /// Lowers the need of a queue to a fractional number of `pods`. A queue with messages still gets one.
+    pub(crate) fn lower(&mut self, pods: f64, reason: Reason) {
+        if pods < self.pods {
+            self.set(pods, reason);
+        }
+    }
+
     fn set(&mut self, pods: f64, reason: Reason) {
         self.pods = pods;
         self.largest = pods;

@@ -6,12 +6,15 @@
 //! load      arrivals / (pod rate · 0.8)                        keep up with new messages
 //! backlog   load + ready / remaining time / (pod rate · 0.8)   also clear the backlog in time
 //! ```
+//!
+//! With either goal, a rate limit caps the result at `allowed rate / (pod rate · 0.8)`.
 
 use crate::absence::ConsumerAbsence;
 use crate::backlog::Backlog;
 use crate::need::{Need, ceil};
 use crate::postponed::PostponedJobs;
-use crate::rates::{Rates, SLOW_SECONDS};
+use crate::rate_limit::{Bottleneck, RateLimit};
+use crate::rates::{Rates, SLOW_SECONDS, Throttle};
 use crate::statistics::Statistics;
 use crate::workload::Goal;
 use warren_contract::scaling::Reason;
@@ -59,6 +62,9 @@ pub(crate) struct QueueLoad {
     pub(crate) lacks_consumers: bool,
     absence: ConsumerAbsence,
     backlog: Backlog,
+    rate_limit: RateLimit,
+    /// Pods that the target requested at the last report.
+    replicas: u32,
     /// Time for which messages have waited while connected consumers took none.
     starved_ms: u64,
     longest_job: Job,
@@ -115,16 +121,23 @@ impl QueueLoad {
             Goal::DepthPerReplica(_) => HORIZON_SECONDS,
             Goal::DrainWithin(within_ms) => within_ms as f64 / 1000.0,
         };
-        self.rates
-            .record(&statistics, horizon, self.share.unwrap_or(1.0));
-        if statistics.paused {
-            statistics.published = 0;
-        }
-        let passed_ms = if moment.is_continuous && !has_restarted {
+        let is_continuous = moment.is_continuous && !has_restarted;
+        let passed_ms = if is_continuous {
             now_ms.saturating_sub(before_ms)
         } else {
             0
         };
+        if is_continuous && let Some(last) = &last {
+            self.rate_limit
+                .record(last, &statistics, passed_ms as f64 / 1000.0);
+        }
+        let share = self.share.unwrap_or(1.0);
+        self.rates
+            .record(&statistics, horizon, share, self.throttle());
+        if statistics.paused {
+            statistics.published = 0;
+        }
+        self.replicas = replicas;
         self.backlog
             .record(&statistics, replicas, passed_ms, now_ms);
         let is_starved = last
@@ -165,6 +178,21 @@ impl QueueLoad {
             };
             self.record(Some(statistics), goal, moment);
         }
+    }
+
+    fn throttle(&self) -> Throttle {
+        if self.rate_limit.bottleneck() == Bottleneck::Pods {
+            Throttle::Off
+        } else if self.acknowledges_at_once() == Some(true) && self.rates.backlog_rate().is_some() {
+            Throttle::HidesJobs
+        } else {
+            Throttle::On
+        }
+    }
+
+    /// Returns whether idle consumers mostly settle a message immediately, or `None` before the first settlement.
+    fn acknowledges_at_once(&self) -> Option<bool> {
+        Some(self.immediate_part? >= 0.5)
     }
 
     fn record_job(&mut self, now_ms: u64) {
@@ -223,7 +251,7 @@ impl QueueLoad {
             .rates
             .backlog_rate()
             .is_some_and(|rate| rate >= SHORT_JOBS_RATE);
-        Some(self.immediate_part? >= 0.5 && !has_short_jobs)
+        Some(self.acknowledges_at_once()? && !has_short_jobs)
     }
 
     /// Returns the prefetch count of a pod that has taken all waiting messages and let one get older than `within_ms`.
@@ -260,9 +288,50 @@ impl QueueLoad {
             need.limit(1, Reason::SingleActiveConsumer);
         }
         if let Some(parallel) = statistics.parallel.and_then(|it| u32::try_from(it).ok()) {
-            need.limit(parallel, Reason::OrderingKeys);
+            // Don't divide by the prefetch count: a pod may work on only one of the messages that it holds.
+            if !statistics.parallel_is_limit {
+                need.limit(parallel, Reason::OrderingKeys);
+            } else if u64::from(parallel) < statistics.depth() {
+                need.limit(parallel, Reason::QueueLimits);
+            }
+        }
+        if statistics.ready > 0
+            && let Some(max_per_second) = statistics.max_per_second
+        {
+            self.apply_rate_limit(&mut need, max_per_second, arrivals_part);
         }
         need
+    }
+
+    /// Lowers `need` to the pods that the allowed deliveries keep busy.
+    fn apply_rate_limit(&self, need: &mut Need, max_per_second: f64, arrivals_part: f64) {
+        let current = f64::from(self.replicas.max(1));
+        let per_second = match self.rate_limit.bottleneck() {
+            Bottleneck::Pods => max_per_second,
+            Bottleneck::Limit => {
+                // The pods keep up, so their measured rate is only a lower bound and no reason to add more.
+                need.lower(current, Reason::QueueLimits);
+                max_per_second
+            }
+            // This rate follows the arrivals for the other keys, so it is just as noisy.
+            Bottleneck::SomeKeys { per_second } => per_second * arrivals_part,
+        };
+        let rates = [self.rates.pod_rate(), self.rates.pod_rate_max()];
+        match rates.into_iter().flatten().reduce(f64::min) {
+            Some(rate) => need.lower(per_second / (rate * UTILISATION), Reason::QueueLimits),
+            None => need.lower(current, Reason::Measuring),
+        }
+        if self.rate_limit.is_measuring() {
+            need.lower(current, Reason::Measuring);
+        }
+    }
+
+    /// Returns whether the queue delivers as much as its limits allow.
+    pub(crate) fn is_at_limit(&self) -> bool {
+        let has_max_unacked = self.statistics.as_ref().is_some_and(|it| {
+            it.parallel_is_limit && it.parallel.is_some_and(|parallel| it.unacked >= parallel)
+        });
+        has_max_unacked || self.rate_limit.bottleneck() != Bottleneck::Pods
     }
 
     /// Returns whether the running jobs outlast the time over which rates are averaged.
@@ -363,6 +432,7 @@ fn is_starved(last: &Statistics, now: &Statistics) -> bool {
 
 fn awaits_free_pod(statistics: &Statistics) -> bool {
     let is_available = !statistics.single_active_consumer
+        && !statistics.rate_limited
         && statistics
             .parallel
             .is_none_or(|keys| keys > statistics.unacked);

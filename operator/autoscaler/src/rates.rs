@@ -24,6 +24,17 @@ const POISONED_PART: f64 = 0.1;
 /// Seconds without a completion before unfinished jobs bound the pod rate. Shorter pauses also happen with short jobs.
 const STALLED_SECONDS: f64 = 3.0;
 
+/// Whether a backlog waits for a rate limit, which changes what it reveals about the pods.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Throttle {
+    /// If there is a backlog, it waits for pods.
+    Off,
+    /// Pods wait for the limit, so they could complete more.
+    On,
+    /// Like `On`, but the pods may acknowledge before the work. Their jobs would seem to take no time, so the known rate stays.
+    HidesJobs,
+}
+
 /// An exponentially weighted mean of values with different durations.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Mean(Option<f64>);
@@ -144,7 +155,13 @@ impl Rates {
 
     /// Updates the rates, ignoring stale statistics. `horizon` is the averaging window for arrivals in seconds, and `share` is
     /// this queue's fraction of its busy pods' time.
-    pub(crate) fn record(&mut self, statistics: &Statistics, horizon: f64, share: f64) {
+    pub(crate) fn record(
+        &mut self,
+        statistics: &Statistics,
+        horizon: f64,
+        share: f64,
+        throttle: Throttle,
+    ) {
         let Some(last) = self.last.replace(statistics.clone()) else {
             return;
         };
@@ -165,10 +182,17 @@ impl Rates {
             let time_constant = horizon.clamp(FAST_SECONDS, SLOW_SECONDS);
             self.steady_arrivals.add(arrivals, seconds, time_constant);
         }
-        self.record_work(&last, statistics, seconds, share);
+        self.record_work(&last, statistics, seconds, share, throttle);
     }
 
-    fn record_work(&mut self, last: &Statistics, now: &Statistics, seconds: f64, share: f64) {
+    fn record_work(
+        &mut self,
+        last: &Statistics,
+        now: &Statistics,
+        seconds: f64,
+        share: f64,
+        throttle: Throttle,
+    ) {
         let completed = now.completed.saturating_sub(last.completed) as f64;
         let delivered = now.delivered.saturating_sub(last.delivered) as f64;
         let redelivered = now.redelivered.saturating_sub(last.redelivered) as f64;
@@ -181,7 +205,7 @@ impl Rates {
             redelivered - completed > POISONED_PART * delivered && !has_other_jobs(last, now);
         // Check `unacked` too: a repeated report adds no held time even though jobs are running.
         let is_idle = completed == 0.0 && held_ms == 0 && now.unacked == 0;
-        if is_poisoned || is_idle {
+        if is_poisoned || is_idle || throttle == Throttle::HidesJobs {
             self.measurement = Measurement::default();
             return;
         }
@@ -200,7 +224,10 @@ impl Rates {
             held_seconds,
             pod_seconds: busy * seconds * share,
             pod_seconds_max: pod_seconds_max * share,
-            has_idle_pods: last.ready == 0 || now.ready == 0 || busy == 0.0,
+            has_idle_pods: last.ready == 0
+                || now.ready == 0
+                || busy == 0.0
+                || throttle == Throttle::On,
             stalled_seconds: held_seconds / last.unacked.max(now.unacked).max(1) as f64,
             rate_max: None,
         });
@@ -256,7 +283,7 @@ mod tests {
     impl Rates {
         /// Records statistics that cover ten seconds.
         fn record_ten_seconds(&mut self, statistics: Statistics) {
-            self.record(&statistics, 10.0, 1.0);
+            self.record(&statistics, 10.0, 1.0, Throttle::Off);
         }
     }
 

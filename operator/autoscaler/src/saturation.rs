@@ -119,6 +119,11 @@ impl Saturation {
             .is_some_and(|previous| self.current.pods * 2 >= previous.pods * 3)
     }
 
+    /// Discards a finding of saturation, because something else explains the flat throughput.
+    pub(crate) fn dismiss(&mut self) {
+        self.found_ms = None;
+    }
+
     /// Restarts the timer for the next probe if the downstream is saturated.
     pub(crate) fn record_scale_up(&mut self, now_ms: u64) {
         self.found_ms = self.found_ms.map(|_| now_ms);

@@ -132,6 +132,7 @@ fn policy(queue: &Queue, type_: Option<QueueType>) -> Option<Policy> {
             set("delivery-limit", json!(after.saturating_sub(1)));
         }
     }
+    definition.extend(fairness_and_limits(&queue.settings));
     definition.extend(queue.settings.policy.clone());
     if definition.is_empty() {
         return None;
@@ -144,6 +145,38 @@ fn policy(queue: &Queue, type_: Option<QueueType>) -> Option<Policy> {
         priority: POLICY_PRIORITY,
         definition,
     })
+}
+
+/// The policy keys for `fairnessKey` and `limits`. As arguments, they could neither change nor be left out by applications
+/// that declare the queue.
+fn fairness_and_limits(settings: &QueueSettings) -> Arguments {
+    let mut keys = Arguments::new();
+    if let Some(key) = &settings.fairness_key {
+        keys.insert("fairness-key".into(), json!(key.argument()));
+    }
+    let Some(limits) = &settings.limits else {
+        return keys;
+    };
+    for (key, value) in [
+        ("max-unacked", json!(limits.max_unacked)),
+        ("max-delivery-rate", json!(limits.max_delivery_rate)),
+        ("max-unacked-per-key", json!(limits.max_unacked_per_key)),
+        (
+            "max-delivery-rate-per-key",
+            json!(limits.max_delivery_rate_per_key),
+        ),
+    ] {
+        if !value.is_null() {
+            keys.insert(key.into(), value);
+        }
+    }
+    // The broker accepts a limit per key only in a policy that also names the key.
+    if limits.max_delivery_rate_per_key.is_some()
+        && let Some(key) = &settings.ordering_key
+    {
+        keys.insert("ordering-key".into(), json!(key.argument()));
+    }
+    keys
 }
 
 /// Pattern of the policy of the queue `name`.
@@ -195,6 +228,30 @@ mod tests {
         assert_eq!(topology["policies"][0]["definition"], definition);
         let binding = json!({"vhost": "/", "source": "x", "destination": "a.b", "destinationType": "queue", "routingKey": "k"});
         assert_eq!(topology["bindings"], json!([binding]));
+    }
+
+    #[test]
+    fn fairness_and_limits_become_a_policy_and_no_arguments() {
+        let topology = expand(json!({"queues": [{
+            "name": "q", "fairnessKey": {"type": "Header", "header": "tenant"},
+            "limits": {"maxUnacked": 20, "maxDeliveryRate": "90/s", "maxUnackedPerKey": 2, "maxDeliveryRatePerKey": "30/m"},
+        }]}));
+        assert_eq!(topology["queues"][0].get("arguments"), None);
+        let definition = json!({
+            "fairness-key": "header:tenant", "max-unacked": 20, "max-delivery-rate": "90/s",
+            "max-unacked-per-key": 2, "max-delivery-rate-per-key": "30/m",
+        });
+        assert_eq!(topology["policies"][0]["definition"], definition);
+    }
+
+    #[test]
+    fn rate_per_ordering_key_repeats_the_key_in_the_policy() {
+        let topology = expand(json!({"queues": [
+            {"name": "q", "orderingKey": {"type": "RoutingKey"}, "limits": {"maxDeliveryRatePerKey": "30/m"}},
+        ]}));
+        let definition =
+            json!({"ordering-key": "routing-key", "max-delivery-rate-per-key": "30/m"});
+        assert_eq!(topology["policies"][0]["definition"], definition);
     }
 
     #[test]

@@ -61,7 +61,7 @@ fn measure_warren(load: Load, is_ordered: bool) -> Result<()> {
     let before = broker.resident_bytes()? >> 20;
     let outcome = load.consume(broker.address, others, |_| EXCHANGE.to_owned());
     let after = broker.resident_bytes()? >> 20;
-    let behind = &broker.api("/api/queues/%2F/orders")?["ordering_keys"]["messages"];
+    let behind = &broker.api("/api/queues/%2F/orders")?["keys"]["blocked"];
     eprintln!(
         "  Warren, ordered {is_ordered}: {}; {before} MiB, then {after} MiB with {behind} behind keys",
         outcome?

@@ -1,6 +1,8 @@
 //! Declarations that the API server refuses, with their error messages.
 
+use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
+use warren_crds::NamespaceQueue;
 
 use crate::test_namespace::TestNamespace;
 
@@ -326,6 +328,69 @@ fn topology() -> Vec<(Value, &'static str)> {
     ]
 }
 
+/// Invalid fairness keys and limits of a queue, with their error messages.
+fn queue_limits() -> Vec<(Value, &'static str)> {
+    let key = json!({"type": "RoutingKey"});
+    let rate = "a rate must be a count and a period";
+    let stream = "a stream cannot have fairnessKey or limits";
+    let one_place = "set it in only one place";
+    let ordered = "remove limits.maxUnackedPerKey";
+    vec![
+        (
+            json!({"limits": {"maxUnacked": 0}}),
+            "greater than or equal to 1",
+        ),
+        (
+            json!({"limits": {"maxUnacked": 1_u64 << 32}}),
+            "less than or equal to",
+        ),
+        (json!({"limits": {"maxDeliveryRate": "30"}}), rate),
+        (json!({"limits": {"maxDeliveryRate": "0/s"}}), rate),
+        (json!({"limits": {"maxDeliveryRate": "1/0s"}}), rate),
+        (
+            json!({"fairnessKey": key, "limits": {"maxDeliveryRatePerKey": "30/min"}}),
+            rate,
+        ),
+        (
+            json!({"fairnessKey": {"type": "Header"}}),
+            "the type Header needs the name of a header",
+        ),
+        (json!({"type": "stream", "fairnessKey": key}), stream),
+        (
+            json!({"type": "stream", "limits": {"maxUnacked": 1}}),
+            stream,
+        ),
+        (
+            json!({"limits": {"maxUnackedPerKey": 1}}),
+            "need a key: set fairnessKey",
+        ),
+        (
+            json!({"limits": {"maxDeliveryRatePerKey": "1/s"}}),
+            "need a key: set fairnessKey",
+        ),
+        (
+            json!({"orderingKey": key, "limits": {"maxUnackedPerKey": 2}}),
+            ordered,
+        ),
+        (
+            json!({"policy": {"ordering-key": "routing-key"}, "limits": {"maxUnackedPerKey": 2}}),
+            ordered,
+        ),
+        (
+            json!({"orderingKey": key, "fairnessKey": {"type": "Header", "header": "tenant"}}),
+            "fairnessKey and orderingKey must be the same",
+        ),
+        (
+            json!({"limits": {"maxUnacked": 1}, "policy": {"max-unacked": 2}}),
+            one_place,
+        ),
+        (
+            json!({"fairnessKey": key, "arguments": {"x-fairness-key": "header:a"}}),
+            one_place,
+        ),
+    ]
+}
+
 fn consumers() -> Vec<(Value, &'static str)> {
     let consumer = |more: Value| {
         let mut consumer = json!({"name": "c", "queue": "q", "maxReplicas": 2, "target": {"kind": "Deployment", "name": "d"}});
@@ -504,5 +569,58 @@ async fn invalid_declarations_are_refused_with_a_reason() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    setup.end().await;
+}
+
+#[tokio::test]
+async fn fairness_keys_and_limits_are_validated_in_both_kinds() {
+    let setup = TestNamespace::new("limits").await;
+    let queues = setup.api::<NamespaceQueue>();
+    let parameters = PatchParams::apply("warren-tests");
+    let apply_both = async |settings: &Value| {
+        let mut spec = settings.clone();
+        spec["name"] = json!("q");
+        let in_topology = setup
+            .apply("hello", json!({"topology": {"queues": [spec]}}))
+            .await;
+        spec["messageQueue"] = json!({"name": "hello", "namespace": setup.namespace});
+        let object = json!({"apiVersion": "warrenmq.dev/v1alpha1", "kind": "Queue", "metadata": {"name": "q"}, "spec": spec});
+        let as_queue = queues.patch("q", &parameters, &Patch::Apply(object)).await;
+        [in_topology.map(drop), as_queue.map(drop)]
+    };
+    for (settings, sentence) in queue_limits() {
+        for result in apply_both(&settings).await {
+            let refusal = result.expect_err(sentence).to_string();
+            assert!(refusal.contains(sentence), "{settings}: {refusal}");
+        }
+    }
+
+    let key = json!({"type": "Header", "header": "tenant"});
+    let ordered = json!({"orderingKey": key, "fairnessKey": key, "limits": {"maxDeliveryRatePerKey": "100/15m"}});
+    for settings in [ordered, json!({})] {
+        apply_both(&settings)
+            .await
+            .into_iter()
+            .for_each(Result::unwrap);
+    }
+    // Unlike the ordering key, these fields stay editable once the queue is declared.
+    let status = Patch::Merge(json!({"status": {"virtualHost": setup.namespace}}));
+    queues
+        .patch_status("q", &PatchParams::default(), &status)
+        .await
+        .unwrap();
+    let limits = json!({
+        "maxUnacked": u32::MAX, "maxDeliveryRate": "999999999/9999d", "maxUnackedPerKey": 1, "maxDeliveryRatePerKey": "30/m",
+    });
+    for settings in [
+        json!({"fairnessKey": key, "limits": limits}),
+        json!({"fairnessKey": {"type": "RoutingKey"}, "limits": {"maxUnacked": 1}}),
+        json!({}),
+    ] {
+        apply_both(&settings)
+            .await
+            .into_iter()
+            .for_each(Result::unwrap);
+    }
     setup.end().await;
 }

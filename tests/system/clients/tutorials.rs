@@ -4,11 +4,11 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use warren_testkit::Broker;
-use warren_testkit::applications::client::python;
+use warren_testkit::applications::{client, shop};
 use warren_testkit::broker::remove_inherited_settings;
 use warren_testkit::machine::sandbox;
 use warren_testkit::tutorial::Tutorial;
+use warren_testkit::{Broker, HANG};
 
 /// Stands for the reader's first terminal: stops the broker there with Ctrl-C, if one is running,
 /// and starts it again.
@@ -22,10 +22,10 @@ until grep -q 'is running' broker.log; do kill -0 $broker; sleep 0.1; done
 cat broker.log
 ```"#;
 
-fn follow(tutorial: Tutorial) -> Result<()> {
+fn follow(python: &Path, tutorial: Tutorial) -> Result<()> {
     let warren = Broker::command(&["serve"])?;
     let mut path = Vec::new();
-    for program in [Path::new(warren.get_program()), &python()?] {
+    for program in [Path::new(warren.get_program()), python] {
         path.push(program.parent().context("a directory")?.to_owned());
     }
     path.extend(std::env::split_paths(
@@ -41,16 +41,29 @@ fn follow(tutorial: Tutorial) -> Result<()> {
 
 #[test]
 fn quickstart() -> Result<()> {
-    follow(Tutorial::read("quickstart")?.skip(&[
+    let tutorial = Tutorial::read("quickstart")?.skip(&[
         "cargo install",
         "python3 -m venv",
         ". .venv",
         "pip install",
         "docker",
-    ])?)
+    ])?;
+    follow(&client::python()?, tutorial)
 }
 
 #[test]
 fn coming_from_rabbitmq() -> Result<()> {
-    follow(Tutorial::read("coming-from-rabbitmq")?)
+    follow(&client::python()?, Tutorial::read("coming-from-rabbitmq")?)
+}
+
+#[test]
+fn fair_queues() -> Result<()> {
+    // The limit holds nothing back at the instant when a delivery is due, so look until it does.
+    const SHOW_LIMIT: &str = "warren describe queue sms | grep 'Limited by'";
+    let show_limit = format!("until {SHOW_LIMIT}; do (( ++tries < 100 )); done");
+    let tutorial = Tutorial::read("fair-queues")?
+        .skip(&["python3 -m venv", ". .venv", "pip install"])?
+        .replace(SHOW_LIMIT, &show_limit)?
+        .replace("\ntail ", &format!("\ntimeout {} tail ", HANG.as_secs()))?;
+    follow(&shop::python()?, tutorial)
 }

@@ -2,6 +2,7 @@
 //! `make limits` runs them.
 
 mod cluster;
+mod fair_queues;
 mod half_open;
 mod memory;
 mod metrics;

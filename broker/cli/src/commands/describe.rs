@@ -73,6 +73,15 @@ const QUEUE_MESSAGES: &[Column<'_>] = &[
     Column::named("Size", "message_bytes").shown_as(CellFormat::Bytes),
     Column::named("Oldest message", "oldest_message_age_seconds").shown_as(CellFormat::Seconds),
     Column::named("Older messages in", "replaces"),
+    Column::named("Limited by", "limited_by"),
+    Column::named("Keys", "keys.count"),
+];
+
+const BUSIEST_KEYS: &[Column<'_>] = &[
+    Column::new("key"),
+    Column::new("ready"),
+    Column::new("unacked"),
+    Column::named("limited-by", "limited_by"),
 ];
 
 const QUEUE_RATES: &[Column<'_>] = &[
@@ -88,7 +97,7 @@ const SETTINGS: &[Column<'_>] = &[
     Column::named("Durable", "durable"),
     Column::named("Auto-delete", "auto_delete"),
     Column::named("Exclusive", "exclusive"),
-    Column::named("Internal", "internal"),
+    Column::named("Limits", "limits").shown_as(CellFormat::List),
     Column::named("Arguments", "arguments").shown_as(CellFormat::List),
     Column::named("Policy", "policy"),
     Column::named("Operator policy", "operator_policy"),
@@ -118,6 +127,7 @@ const CONSUMERS: &[Column<'_>] = &[
 const EXCHANGE: &[Column<'_>] = &[
     Column::named("Exchange", "name"),
     Column::named("Virtual host", "vhost"),
+    Column::named("Internal", "internal"),
 ];
 
 const EXCHANGE_RATES: &[Column<'_>] = &[
@@ -184,6 +194,7 @@ impl Report {
         Ok([
             details(QUEUE, &queue),
             section("Messages", &details(QUEUE_MESSAGES, &queue)),
+            busiest_keys(&queue),
             section("Messages per second", &details(QUEUE_RATES, &queue)),
             section("Settings", &details(SETTINGS, &queue)),
             list_section("Bindings", INBOUND_BINDINGS, &bindings),
@@ -264,6 +275,23 @@ impl Report {
     fn list(&self, purpose: &str, path: &str) -> Result<Vec<Value>, CommandError> {
         self.client.fetch(&Call::get(purpose, path, MANAGEMENT))
     }
+}
+
+/// Returns the section on a queue's busiest keys, which is empty if no key has messages.
+fn busiest_keys(queue: &Value) -> String {
+    let mut keys = queue["keys"]["busiest"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default();
+    if keys.is_empty() {
+        return String::new();
+    }
+    for name in keys.iter_mut().filter_map(|key| key.get_mut("key")) {
+        if name.is_null() {
+            *name = "(no key)".into();
+        }
+    }
+    section("Busiest keys", &table(BUSIEST_KEYS, &keys))
 }
 
 /// Says why the broker isn't reading from a connection. The troubleshooting guide lists the reasons by name.

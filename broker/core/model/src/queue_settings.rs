@@ -24,6 +24,8 @@
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::fmt;
+use core::num::NonZeroU32;
 use core::ops::Deref;
 
 use crate::stable_hash::hash_name;
@@ -123,22 +125,113 @@ pub struct Deduplication {
     pub cache_millis: Option<u64>,
 }
 
-/// Selects the part of a message that serves as its ordering key.
+/// Selects the part of a message that serves as its ordering key or fairness key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct OrderingKey(
+pub struct KeySource(
     /// 1 for the routing key, otherwise a hash of the header name, because the log can only store
     /// numeric settings.
     u64,
 );
 
-impl OrderingKey {
-    /// Orders by routing key.
+impl KeySource {
+    /// The routing key.
     pub const ROUTING_KEY: Self = Self(1);
 
-    /// Orders by the value of the header `name`.
+    /// The value of the header `name`.
     pub fn header(name: &str) -> Self {
         Self(hash_name(name) | 1 << 63)
     }
+}
+
+/// A limit on deliveries per period, written like `90/s`, `30/m` or `100/15m`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Rate {
+    count: NonZeroU32,
+    period_seconds: NonZeroU32,
+}
+
+impl Rate {
+    /// The units of a period with their lengths in seconds, longest first.
+    const UNITS: [(char, u32); 4] = [('d', 86_400), ('h', 3_600), ('m', 60), ('s', 1)];
+
+    /// Parses a count of up to nine digits, a slash and a period. The period is `s`, `m`, `h` or `d`, optionally after
+    /// a number of up to four digits. Returns `None` for anything else, and if a number is zero.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (count, period) = text.split_once('/')?;
+        let (units, seconds) = Self::UNITS
+            .into_iter()
+            .find_map(|(unit, seconds)| Some((period.strip_suffix(unit)?, seconds)))?;
+        let units = if units.is_empty() {
+            1
+        } else {
+            digits(units, 4)?
+        };
+        Some(Self {
+            count: NonZeroU32::new(digits(count, 9)?)?,
+            period_seconds: NonZeroU32::new(units * seconds)?,
+        })
+    }
+
+    /// Returns the number of deliveries per second.
+    pub fn per_second(self) -> f64 {
+        f64::from(self.count.get()) / f64::from(self.period_seconds.get())
+    }
+
+    /// Returns the time between two evenly spaced deliveries in nanoseconds, at least 1.
+    pub fn interval_nanos(self) -> u64 {
+        (u64::from(self.period_seconds.get()) * 1_000_000_000).div_ceil(self.count.get().into())
+    }
+
+    /// Encodes the rate as a number for the log. Both halves are stored minus one, so every number is valid.
+    fn to_bits(self) -> u64 {
+        u64::from(self.period_seconds.get() - 1) << 32 | u64::from(self.count.get() - 1)
+    }
+
+    fn from_bits(bits: u64) -> Self {
+        Self {
+            count: NonZeroU32::MIN.saturating_add(bits as u32),
+            period_seconds: NonZeroU32::MIN.saturating_add((bits >> 32) as u32),
+        }
+    }
+}
+
+impl fmt::Display for Rate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let period = self.period_seconds.get();
+        let (unit, seconds) = Self::UNITS
+            .into_iter()
+            .find(|(_, seconds)| period.is_multiple_of(*seconds))
+            .unwrap_or(('s', 1));
+        match period / seconds {
+            1 => write!(f, "{}/{unit}", self.count),
+            units => write!(f, "{}/{units}{unit}", self.count),
+        }
+    }
+}
+
+/// Parses a number of at most `max_len` digits, without a sign.
+fn digits(text: &str, max_len: usize) -> Option<u32> {
+    if text.len() > max_len || !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    text.parse().ok()
+}
+
+/// Limits on the deliveries of a whole queue, or of each of its keys, across all consumers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Limits {
+    /// Maximum number of unacknowledged messages, at least 1.
+    pub max_unacked: Option<u32>,
+    /// Maximum delivery rate. Redeliveries count too.
+    pub max_rate: Option<Rate>,
+}
+
+impl Limits {
+    /// No limits.
+    pub const NONE: Self = Self {
+        max_unacked: None,
+        max_rate: None,
+    };
 }
 
 /// The effective settings of a queue, after combining its arguments with policies.
@@ -178,7 +271,14 @@ pub struct QueueSettings {
     /// Drops duplicates.
     pub deduplication: Option<Deduplication>,
     /// Preserves the order of messages that share a key.
-    pub ordering_key: Option<OrderingKey>,
+    pub ordering_key: Option<KeySource>,
+    /// Shares consumers evenly between keys, such as tenants. In a queue that also has an ordering key, it shares them
+    /// between the ordering keys instead.
+    pub fairness_key: Option<KeySource>,
+    /// Limits for the whole queue.
+    pub limits: Limits,
+    /// Limits for each key. They need a fairness key or an ordering key.
+    pub key_limits: Limits,
     /// Retention time of a stream in milliseconds.
     pub max_age: Option<u64>,
     /// Stops deliveries. The queue still accepts messages.
@@ -192,6 +292,19 @@ impl QueueSettings {
     pub fn is_retry_queue(&self, has_expired_messages: bool, has_had_consumers: bool) -> bool {
         let expires = self.message_ttl.is_some() || has_expired_messages;
         expires && self.dead_lettering != DeadLettering::None && !has_had_consumers
+    }
+
+    /// Returns where the queue's keys come from, or `None` if it has neither an ordering key nor a fairness key.
+    pub fn key_source(&self) -> Option<KeySource> {
+        self.ordering_key.or(self.fairness_key)
+    }
+
+    /// Returns whether the queue depends on acknowledgements to keep its guarantees, and therefore refuses `no_ack`
+    /// consumers.
+    pub fn requires_acks(&self) -> bool {
+        self.ordering_key.is_some()
+            || self.limits.max_unacked.is_some()
+            || self.key_limits.max_unacked.is_some()
     }
 
     /// Settings of a transient classic queue without arguments.
@@ -213,6 +326,9 @@ impl QueueSettings {
         single_active_consumer: false,
         deduplication: None,
         ordering_key: None,
+        fairness_key: None,
+        limits: Limits::NONE,
+        key_limits: Limits::NONE,
         max_age: None,
         paused: false,
     };
@@ -417,12 +533,52 @@ static FIELDS: &[Field] = &[
     Field {
         tag: 20,
         get: |settings| settings.ordering_key.map(|key| key.0),
-        set: |settings, value| store(&mut settings.ordering_key, Some(OrderingKey(value))),
+        set: |settings, value| store(&mut settings.ordering_key, Some(KeySource(value))),
     },
     Field {
         tag: 21,
         get: |settings| flag(settings.has_explicit_delivery_limit),
         set: |settings, value| store(&mut settings.has_explicit_delivery_limit, value == 1),
+    },
+    Field {
+        tag: 22,
+        get: |settings| settings.fairness_key.map(|key| key.0),
+        set: |settings, value| store(&mut settings.fairness_key, Some(KeySource(value))),
+    },
+    Field {
+        tag: 23,
+        get: |settings| settings.limits.max_unacked.map(u64::from),
+        set: |settings, value| {
+            store(
+                &mut settings.limits.max_unacked,
+                Some(u32::try_from(value).ok()?),
+            )
+        },
+    },
+    Field {
+        tag: 24,
+        get: |settings| settings.limits.max_rate.map(Rate::to_bits),
+        set: |settings, value| store(&mut settings.limits.max_rate, Some(Rate::from_bits(value))),
+    },
+    Field {
+        tag: 25,
+        get: |settings| settings.key_limits.max_unacked.map(u64::from),
+        set: |settings, value| {
+            store(
+                &mut settings.key_limits.max_unacked,
+                Some(u32::try_from(value).ok()?),
+            )
+        },
+    },
+    Field {
+        tag: 26,
+        get: |settings| settings.key_limits.max_rate.map(Rate::to_bits),
+        set: |settings, value| {
+            store(
+                &mut settings.key_limits.max_rate,
+                Some(Rate::from_bits(value)),
+            )
+        },
     },
 ];
 
@@ -556,14 +712,46 @@ mod tests {
         }
     }
 
-    /// Returns the first line of each top-level field in the `Debug` output.
+    /// Returns each top-level field of the `Debug` output.
     fn top_level(settings: &QueueSettings) -> Vec<String> {
-        std::format!("{settings:#?}")
-            .lines()
-            .filter_map(|line| line.strip_prefix("    "))
-            .filter(|line| !line.starts_with([' ', ')']))
-            .map(String::from)
-            .collect()
+        let mut fields: Vec<String> = Vec::new();
+        for line in std::format!("{settings:#?}").lines() {
+            match line.strip_prefix("    ") {
+                Some(rest) if rest.starts_with([' ', ')', '}']) => {
+                    fields.last_mut().expect("a field has begun").push_str(rest);
+                }
+                Some(start) => fields.push(start.into()),
+                None => {}
+            }
+        }
+        fields
+    }
+
+    #[test]
+    fn rates_are_parsed_and_shown_in_their_largest_unit() {
+        for (text, shown, per_second) in [
+            ("90/s", "90/s", 90.0),
+            ("30/m", "30/m", 0.5),
+            ("9/15m", "9/15m", 0.01),
+            ("1800/60m", "1800/h", 0.5),
+            ("86400/d", "86400/d", 1.0),
+        ] {
+            let rate = Rate::parse(text).expect(text);
+            assert_eq!(
+                (&*std::format!("{rate}"), rate.per_second()),
+                (shown, per_second)
+            );
+            assert_eq!(Rate::from_bits(rate.to_bits()), rate);
+        }
+        assert!(Rate::parse("999999999/9999d").is_some());
+    }
+
+    #[test]
+    fn malformed_rates_are_rejected() {
+        let texts = "30 30/ /m 0/s 1/0s -1/s +1/s 1.5/s 1/ms 1/min 1/é 1/m/s 1000000000/s 1/10000d";
+        for text in texts.split(' ').chain(["", "1 / s"]) {
+            assert_eq!(Rate::parse(text), None, "{text}");
+        }
     }
 
     #[test]

@@ -425,13 +425,8 @@ impl ActivityRecord {
 impl Queue {
     /// Returns true if messages are ready and all consumers are at their limits. Streams never
     /// stall, because their consumers do not compete.
-    pub(super) fn is_stalled(&self) -> bool {
-        let behind = self
-            .features
-            .as_ref()
-            .and_then(|features| Some(features.key_order.as_ref()?.behind()));
-        let ready = self.store.ready() > behind.unwrap_or(0);
-        self.consumers.consumer_count() > 0 && self.stream.is_none() && ready
+    pub(super) fn is_stalled(&self, now_ms: u64) -> bool {
+        self.consumers.consumer_count() > 0 && self.stream.is_none() && self.has_deliverable(now_ms)
     }
 
     /// Counts the result of a `basic.get`.
@@ -471,7 +466,7 @@ impl Queue {
 
     /// Records activity after an input was handled.
     pub(super) fn record_activity(&mut self, now_ms: u64) {
-        let stalled = self.is_stalled();
+        let stalled = self.is_stalled(now_ms);
         // Leave out assigned messages: the client hasn't received them, and they may not need an ack.
         let unacked = self.messages().unacked - self.consumers.assigned();
         let record = self.activity.record();

@@ -1,6 +1,6 @@
 //! Decides whether and how a published message is enqueued: length limits, deduplication and priorities.
 
-use warren_model::command::{Attributes, Publish};
+use warren_model::command::{Attributes, Message, Publish};
 use warren_model::limits::QUORUM_PRIORITY_MAX;
 
 use super::deduplication::{DeduplicationCache, KeyLookup, KeyState};
@@ -17,6 +17,8 @@ pub(super) const QUORUM_PRIORITY: u8 = 4;
 /// A message that arrives at a queue.
 pub(super) struct Arrival<'a> {
     pub(super) publish: Publish<'a>,
+    /// The message that `publish` links to, if it is a link. Always `None` during a replay.
+    pub(super) linked: Option<&'a Message>,
     pub(super) body: Body,
     /// Time of the log entry, or the current time for a transient message.
     pub(super) time_ms: u64,
@@ -106,8 +108,14 @@ impl Queue {
     fn push(&mut self, arrival: Arrival<'_>, attributes: &Attributes<'_>) -> u64 {
         let extra = self.extra(attributes, &arrival);
         let level = self.level(attributes.priority);
-        self.store
-            .push(level, arrival.body, arrival.publish.body_len, extra)
+        let key = self.key_on_arrival(&arrival);
+        let position = self
+            .store
+            .push(level, arrival.body, arrival.publish.body_len, extra);
+        if let Some(key) = key {
+            self.store.index(position, key.hash(), || key.label());
+        }
+        position
     }
 
     /// Maps a message's `priority` property to its level in the store.

@@ -20,14 +20,12 @@ use alloc::collections::VecDeque;
 use warren_model::Location;
 
 use super::consumers::Consumers;
-use super::dispatch::{
-    MessageSource, QueueContext, RoundRobinRecipient, SkipReason, SkippedMessage,
-};
+use super::dispatch::{CorruptMessage, MessageSource, QueueContext, RoundRobinRecipient};
 use super::priority_store::PriorityStore;
 use super::read_ahead::ReadAhead;
 use super::settlement_log::SettlementLog;
 use super::store::{AckMode, FoundMessage, Recipient, State, StopReason, Transition};
-use super::{Queue, QueueKind};
+use super::{Limits, Queue, QueueKind};
 use crate::limits::{ASSIGNED_DURING_ALARM, ASSIGNED_OF_QUEUE};
 
 /// The assigned messages of one consumer.
@@ -55,7 +53,7 @@ impl Queue {
     /// Returns messages to the queue that were assigned but never sent.
     pub(super) fn requeue_unassigned(&mut self, context: &mut QueueContext<'_>) {
         for position in self.consumers.take_unassigned() {
-            let to = self.returned(position, false);
+            let to = Transition::Ready { redelivered: false };
             self.store
                 .transition(position, State::Assigned, to, context.settlements);
         }
@@ -136,8 +134,9 @@ impl Queue {
 
     /// Returns how many more messages the queue may assign, or 0 if no consumer can take one.
     fn assignment_room(&mut self, context: &QueueContext<'_>) -> u64 {
-        // Ordered queues never assign: they would have to read a message to know whether its key is free.
-        if self.store.ready() == 0 || self.is_stopped() || self.settings.ordering_key.is_some() {
+        // Keys and limits decide at the time of delivery which message may go, so such queues never assign.
+        let is_limited = self.store.keys().is_some() || self.settings.limits != Limits::NONE;
+        if self.store.ready() == 0 || self.is_stopped() || is_limited {
             return 0;
         }
         if self.consumers.next_candidate(self.settings.kind).is_none() {
@@ -241,11 +240,7 @@ impl RoundRobinRecipient<'_, '_> {
         let consumer = self.consumers.record_assigned_delivery(self.number, bytes);
         match delivery {
             Some(delivery) => self.send(consumer, delivery),
-            None => self.skipped.push(SkippedMessage {
-                position,
-                consumer,
-                reason: SkipReason::Corrupt,
-            }),
+            None => self.corrupt.push(CorruptMessage { position, consumer }),
         }
         true
     }

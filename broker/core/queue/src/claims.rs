@@ -11,7 +11,7 @@
 //! - If the leader changed, the queue doesn't know who holds what, so it holds back all messages in the [resume
 //!   window](super::claim_window).
 //!
-//! Later messages are delivered as usual, unless that would break an ordering guarantee.
+//! Later messages are delivered as usual, unless that would break the queue's order or one of its limits.
 
 use alloc::vec::Vec;
 
@@ -84,6 +84,7 @@ impl Queue {
         let Some((earlier, predecessor)) = found else {
             return alloc::vec![None; claim.sequences.len()];
         };
+        self.backfill_for_claim(context);
         let presence = self.presence(earlier);
         let mut positions = Vec::with_capacity(claim.sequences.len());
         for sequence in claim.sequences.iter().copied() {
@@ -138,10 +139,12 @@ impl Queue {
         holder: NewHolder,
         context: &mut QueueContext<'_>,
     ) -> bool {
-        let Some(body) = self.store.ready_body(position) else {
+        if self.store.peek_ready(position).is_none() {
             return false;
-        };
-        if !self.claim_key(position, body, context) {
+        }
+        // Only the first message of an ordering key can be resumed. A request for a later one means that the restart lost
+        // an acknowledgement. That earlier message will be redelivered, and the later one must follow it again.
+        if self.settings.ordering_key.is_some() && !self.store.is_in_order(position) {
             return false;
         }
         let held = Transition::Held(self.start_holding(holder, context.now_ms));
@@ -234,9 +237,6 @@ impl Queue {
         claimants.end(token);
         if !claimants.has_lost() {
             self.store.release_held_back();
-            if let Some(order) = self.key_order() {
-                order.claimable = None;
-            }
         }
     }
 
@@ -296,7 +296,7 @@ impl Queue {
             .map_or(0, |it| it.absent_count() as u64)
     }
 
-    /// Returns whether deliveries must pause until clients have resumed, to preserve the queue's ordering guarantee.
+    /// Returns whether deliveries must pause until clients have resumed, to preserve the queue's order and limits.
     pub(super) fn awaits_claims(&self) -> bool {
         let Some(claimants) = &self.claimants else {
             return false;
@@ -304,9 +304,11 @@ impl Queue {
         if self.settings.single_active_consumer {
             return self.store.is_holding_back() || claimants.disconnected_count() > 0;
         }
-        // The ordering keys of held-back messages are unknown. A disconnected claimant is no problem, because its keys
-        // stay busy.
-        self.settings.ordering_key.is_some() && self.store.is_holding_back()
+        // Any held-back message may be with a client, and so count towards a limit or come first for its key. A
+        // disconnected claimant is no problem, because its messages still count as unacknowledged.
+        let counts_holders =
+            self.store.keys().is_some() || self.settings.limits.max_unacked.is_some();
+        counts_holders && self.store.is_holding_back()
     }
 
     /// Ends the claimants that no longer have messages or a consumer, then returns the claimant table.

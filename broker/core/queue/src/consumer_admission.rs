@@ -22,11 +22,11 @@ impl Queue {
                     && (self.settings.single_active_consumer
                         || self.consumers.consumer_count() > 0));
         let too_many = self.stream.is_some() && self.consumers.count() >= STREAM_CONSUMERS as usize;
-        let is_unordered = subscription.no_ack && self.settings.ordering_key.is_some();
+        let lacks_acks = subscription.no_ack && self.settings.requires_acks();
         let refusals = [
             (exclusive, SubscribeError::ExclusiveUse),
             (too_many, SubscribeError::TooManyConsumers),
-            (is_unordered, SubscribeError::NoAcknowledgements),
+            (lacks_acks, SubscribeError::NoAcknowledgements),
         ];
         refusals
             .into_iter()
@@ -60,19 +60,18 @@ impl Queue {
             .attach(number, &stream_options, &stream.messages, now_ms);
     }
 
-    /// Cancels no-ack consumers if the queue has an ordering key. They subscribed before a policy set the key, and
-    /// delivering to them would remove messages that have to wait for their key.
-    pub(super) fn cancel_unordered_consumers(&mut self, context: &mut QueueContext<'_>) {
-        if self.settings.ordering_key.is_none() {
+    /// Cancels no-ack consumers if a policy has made the queue depend on acknowledgements since they subscribed.
+    pub(super) fn cancel_no_ack_consumers(&mut self, context: &mut QueueContext<'_>) {
+        if !self.settings.requires_acks() {
             return;
         }
-        let mut unordered = Vec::new();
+        let mut no_ack = Vec::new();
         for (_, consumer) in self.consumers.statistics() {
             if !consumer.ack_required {
-                unordered.push(consumer.key);
+                no_ack.push(consumer.key);
             }
         }
-        for key in unordered {
+        for key in no_ack {
             self.unsubscribe(key, context.now_ms);
             context
                 .out

@@ -2,7 +2,7 @@
 //!
 //! | state | [total](Contents::total) | [length](Queue::length) | purge |
 //! | --- | --- | --- | --- |
-//! | ready, also behind an ordering key | yes | yes | yes |
+//! | ready, also if its key or a limit makes it wait | yes | yes | yes |
 //! | unacknowledged, also if only [assigned](super::assignment) | yes | no | no |
 //! | in a retry delay | yes | unless the overflow is `drop-head` | yes |
 //! | at-least-once dead letter | yes | yes | yes |
@@ -135,13 +135,10 @@ impl Queue {
         self.end_lost_claimants(context);
         let keeps_dead_letters = self.keeps_dead_letters_in_purge(context);
         let before = self.messages().total();
-        // Delayed retries and dead letters can keep ordering keys busy, so purge them before the messages waiting for
-        // those keys.
         self.purge_retry_delays(context);
         if !keeps_dead_letters {
             self.purge_dead_letters(context);
         }
-        self.purge_behind_keys(context);
         self.store.purge(context.settlements);
         context.source.reads.has_skipped = true;
         before - self.messages().total()
@@ -189,10 +186,9 @@ impl Queue {
         }
     }
 
-    /// Deletes the message at `position`, whose state is `from`, and frees its ordering key.
+    /// Deletes the message at `position`, whose state is `from`.
     pub(super) fn remove(&mut self, position: u64, from: State, context: &mut QueueContext<'_>) {
         self.store
             .transition(position, from, Transition::Removed, context.settlements);
-        self.finish_key(position);
     }
 }

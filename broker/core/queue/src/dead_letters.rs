@@ -31,9 +31,6 @@ impl Queue {
         reason: DeadLetterReason,
         context: &mut QueueContext<'_>,
     ) {
-        if let Some(order) = self.key_order() {
-            order.start_dead_letter(position);
-        }
         self.count_dead_letters(reason, 1, context);
         if self.dead_letters_messages() {
             return self.push_dead_letter(position, from, reason, context);

@@ -4,7 +4,6 @@ use alloc::vec::Vec;
 use core::task::Poll;
 
 use warren_model::command::Message;
-use warren_model::queue_settings::OrderingKey;
 use warren_model::{ConsumerKey, Location};
 
 use super::activity::DeadLetterCounts;
@@ -14,7 +13,6 @@ use super::consumer::DeliveryRoom;
 use super::consumers::Consumers;
 use super::dead_letter_credit::DeadLetterCredit;
 use super::event::{Event, ShardOutput};
-use super::key_order::KeyOrder;
 use super::message_cache::MessageCache;
 use super::read_ahead::LogReads;
 use super::settlement_log::SettlementLog;
@@ -45,6 +43,8 @@ pub(super) struct QueueContext<'a> {
     /// See [`Shard::set_claim_timeout`](super::Shard::set_claim_timeout).
     pub(super) claim_timeout: Option<u64>,
     pub(super) memory_alarm: bool,
+    /// Number of the shard's queues that are indexing the keys of a backlog.
+    pub(super) backfills: u64,
     pub(super) source: MessageSource<'a>,
     pub(super) out: &'a mut ShardOutput,
     /// Settlements to log.
@@ -184,31 +184,22 @@ pub(super) struct RoundRobinRecipient<'a, 's> {
     /// Sequence number of the current message, if its consumer can resume.
     pub(super) sequence: Option<u64>,
     pub(super) delivered: DeliveredCounts,
-    /// Set if the queue has an ordering key.
-    pub(super) order: Option<(&'a mut KeyOrder, OrderingKey)>,
-    pub(super) skipped: &'a mut Vec<SkippedMessage>,
+    /// How many messages the queue's limits allow in this dispatch.
+    pub(super) allowance: u64,
+    pub(super) corrupt: &'a mut Vec<CorruptMessage>,
 }
 
-/// A message that was taken for a consumer but turned out to be undeliverable.
+/// A message that was taken for a consumer but turned out to be corrupt.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct SkippedMessage {
+pub(super) struct CorruptMessage {
     pub(super) position: u64,
     pub(super) consumer: ConsumerKey,
-    pub(super) reason: SkipReason,
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(super) enum SkipReason {
-    /// The message is corrupt.
-    Corrupt,
-    /// An earlier message with the same ordering key is not settled.
-    BehindKey { redelivered: bool },
 }
 
 /// Deliveries of one dispatch, for the statistics.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct DeliveredCounts {
-    messages: u64,
+    pub(super) messages: u64,
     no_ack: u64,
     redelivered: u64,
     /// Position of the first redelivered message.
@@ -226,9 +217,7 @@ impl DeliveredCounts {
 impl Recipient for RoundRobinRecipient<'_, '_> {
     #[inline]
     fn next(&mut self, bytes: u32, logged: Option<(Location, u64)>) -> Option<AckMode> {
-        // Taking a message from the line may add a busy key. Due messages already own theirs, so they are exempt from
-        // the limit.
-        if !self.may_scan() && self.next_due().is_none() {
+        if self.delivered.messages >= self.allowance {
             return None;
         }
         let (number, no_ack) = self.consumers.next()?;
@@ -250,20 +239,9 @@ impl Recipient for RoundRobinRecipient<'_, '_> {
 
     fn take(&mut self, found: FoundMessage) {
         let position = found.position;
-        let redelivered = found.redelivered;
-        let delivery = match self.source.delivery(self.queue, found) {
-            Some(delivery) if self.admits(&delivery) => delivery,
-            other => {
-                let consumer = self.consumers.record_delivery(self.number, 0);
-                return self.skipped.push(SkippedMessage {
-                    position,
-                    consumer,
-                    reason: match other {
-                        Some(_) => SkipReason::BehindKey { redelivered },
-                        None => SkipReason::Corrupt,
-                    },
-                });
-            }
+        let Some(delivery) = self.source.delivery(self.queue, found) else {
+            let consumer = self.consumers.record_delivery(self.number, 0);
+            return self.corrupt.push(CorruptMessage { position, consumer });
         };
         let key = self
             .consumers
@@ -303,32 +281,6 @@ impl RoundRobinRecipient<'_, '_> {
                 .get_or_insert(delivery.position);
         }
         self.out.send(key.connection, Event::Deliver(key, delivery));
-    }
-
-    /// Returns the next message whose ordering key has become free; see [`KeyOrder::next_due`].
-    pub(super) fn next_due(&self) -> Option<u64> {
-        self.order.as_ref().and_then(|(order, _)| order.next_due())
-    }
-
-    /// Returns whether messages may leave the line, see [`KeyOrder::may_scan`].
-    pub(super) fn may_scan(&self) -> bool {
-        self.order
-            .as_ref()
-            .is_none_or(|(order, _)| order.may_scan())
-    }
-
-    /// Forgets a message from [`Self::next_due`] that is no longer in the store.
-    pub(super) fn forget_due(&mut self, position: u64) {
-        if let Some((order, _)) = &mut self.order {
-            order.forget_due(position);
-        }
-    }
-
-    /// Returns false if the message has to wait for its ordering key.
-    fn admits(&mut self, delivery: &Delivery) -> bool {
-        self.order
-            .as_mut()
-            .is_none_or(|(order, by)| order.admit(delivery.position, &delivery.message, *by))
     }
 }
 

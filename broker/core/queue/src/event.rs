@@ -125,7 +125,7 @@ pub enum SubscribeError {
     QueueGone,
     /// The stream already has the maximum of [`STREAM_CONSUMERS`] consumers.
     TooManyConsumers,
-    /// The queue has an ordering key, and the consumer does not acknowledge messages.
+    /// The queue has an ordering key or limits its unacknowledged messages, and the consumer does not acknowledge messages.
     NoAcknowledgements,
 }
 

@@ -1,6 +1,7 @@
 //! Decides when messages expire, exceed a length limit, or come due in a delayed queue.
 
 use super::dispatch::QueueContext;
+use super::keys::KeyIndex;
 use super::store::{Amount, State};
 use super::{DeadLetterReason, Overflow, Queue, QueueKind};
 
@@ -24,11 +25,10 @@ impl Queue {
     ///
     /// `in_batch` includes messages of the current publish batch.
     pub(super) fn expire_heads(&mut self, in_batch: bool, context: &mut QueueContext<'_>) -> bool {
-        let has_expired_due = self.expire_due(context);
-        self.expire_heads_at(context.now_ms, in_batch, context) || has_expired_due
+        self.expire_heads_at(context.now_ms, in_batch, context)
     }
 
-    /// Like [`Self::expire_heads`], for the messages in line that had expired at `at_ms`.
+    /// Like [`Self::expire_heads`], for the messages that had expired at `at_ms`.
     pub(super) fn expire_heads_at(
         &mut self,
         at_ms: u64,
@@ -49,7 +49,10 @@ impl Queue {
     /// Returns true if it dropped any.
     pub(super) fn enforce_length(&mut self, context: &mut QueueContext<'_>) -> bool {
         let mut dropped = false;
-        while self.has_excess() && self.drop_oldest(context) {
+        while self.has_excess()
+            && let Some(position) = self.store.lowest_head()
+        {
+            self.dead_letter(position, State::Ready, DeadLetterReason::MaxLength, context);
             dropped = true;
         }
         dropped
@@ -63,8 +66,14 @@ impl Queue {
             && self.is_too_long()
     }
 
-    /// Returns the position of an expired message at the head of a priority.
+    /// Returns the position of an expired message at the head of a priority, or that the key index would deliver next.
     fn expired_head(&mut self, now_ms: u64) -> Option<u64> {
+        if let Some((_, position)) = self.store.keys().and_then(KeyIndex::next)
+            && self.store.extra(position).is_expired(now_ms)
+            && !self.store.is_holding_back()
+        {
+            return Some(position);
+        }
         self.store
             .heads()
             .find(|(_, extra)| extra.is_expired(now_ms))
@@ -101,14 +110,9 @@ impl Queue {
             let first = self.features.as_ref().and_then(|it| it.delayed.first());
             first.map(|(due, _)| *due)
         } else {
-            let due = self
-                .key_order()
-                .and_then(|order| order.next_due())
-                .map(|position| self.store.extra(position));
-            let heads = self.store.heads().map(|(_, extra)| extra);
-            heads
-                .chain(due)
-                .map(|extra| extra.time_ms)
+            self.store
+                .heads()
+                .map(|(_, extra)| extra.time_ms)
                 .filter(|time_ms| *time_ms != 0)
                 .min()
         };

@@ -7,12 +7,13 @@ use super::dead_letter_fifo::DeadLetterFifo;
 use super::dead_letter_flush::Flushes;
 use super::deduplication::DeduplicationCache;
 use super::idle_timer::IdleTimer;
-use super::key_order::KeyOrder;
+use super::keys::Backfill;
 use super::retry_delays::{LoggedDelays, RetryDelays};
 use super::store::{Amount, FoundMessage};
-use super::{DeadLettering, QueueKind, QueueSettings};
+use super::throttle::Pacer;
+use super::{DeadLettering, Limits, QueueKind, QueueSettings};
 
-/// State of expiry, delays, retries, deduplication and dead-lettering.
+/// State of expiry, delays, retries, deduplication, dead-lettering and limits.
 #[derive(Debug, Default)]
 pub(super) struct FeatureState {
     pub(super) idle: IdleTimer,
@@ -31,8 +32,10 @@ pub(super) struct FeatureState {
     pub(super) delayed: BTreeSet<(u64, u64)>,
     /// Rejected messages that stay until the commit of their rejection.
     pub(super) refused: Amount,
-    /// Set if the queue has an ordering key.
-    pub(super) key_order: Option<Box<KeyOrder>>,
+    /// Set while the queue has messages whose keys aren't indexed.
+    pub(super) backfill: Option<Box<Backfill>>,
+    /// Applies the rate limit of the whole queue.
+    pub(super) pacer: Pacer,
     /// Set if the queue drops duplicates.
     pub(super) deduplication_cache: Option<Box<DeduplicationCache>>,
 }
@@ -56,7 +59,8 @@ impl FeatureState {
             || settings.dead_lettering != DeadLettering::None
             || settings.retry_delay.is_some()
             || settings.deduplication.is_some()
-            || settings.ordering_key.is_some()
+            || settings.key_source().is_some()
+            || settings.limits != Limits::NONE
     }
 
     /// Returns true if the delay of a message has elapsed.

@@ -50,9 +50,9 @@ impl CompletionRate {
 
 impl Queue {
     /// Returns whether the queue's publishers should be slowed down.
-    pub(super) fn is_lagging(&self) -> bool {
+    pub(super) fn is_lagging(&self, now_ms: u64) -> bool {
         let ready = self.store.ready();
-        if ready < BACKLOG || !self.is_stalled() {
+        if ready < BACKLOG || !self.is_stalled(now_ms) {
             return false;
         }
         let rate = self.activity.completions_per_second();

@@ -54,9 +54,17 @@ impl Queue {
         self.consumers
             .assert_holds(&census.held_by_clients, census.assigned);
 
+        assert_eq!(
+            self.store.keys().is_some(),
+            self.settings.key_source().is_some()
+        );
+        match self.store.keys() {
+            Some(keys) => keys.assert_describes(&census.indexed),
+            None => assert_eq!(census.indexed, [], "keys in a queue without a key"),
+        }
+
         let Some(features) = &self.features else {
-            let needs_features = census.behind_key
-                + census.retry_delay.messages
+            let needs_features = census.retry_delay.messages
                 + census.dead_letters.messages
                 + census.refused.messages;
             assert_eq!(needs_features, 0, "{census:?} in a queue without features");
@@ -70,10 +78,8 @@ impl Queue {
             messages: features.dead_letters.count(),
             bytes: features.dead_letters.bytes(),
         };
-        let behind_key = features.key_order.as_ref().map_or(0, |it| it.waiting());
         assert_eq!(census.retry_delay, retry_delay, "messages in a retry delay");
         assert_eq!(census.dead_letters, dead_letters, "pending dead letters");
         assert_eq!(census.refused, features.refused, "rejected publishes");
-        assert_eq!(census.behind_key, behind_key, "messages behind a key");
     }
 }

@@ -64,6 +64,7 @@ mod assignment;
 mod dispatch;
 mod retry_delays;
 mod settlement;
+mod throttle;
 
 // Expiry and dead letters.
 mod dead_letter_credit;
@@ -74,13 +75,12 @@ mod expiry;
 mod idle_timer;
 mod waiting_dead_letters;
 
-// Optional features: resuming after a reconnect, ordering keys and streams.
+// Optional features: resuming after a reconnect, fairness and ordering keys, and streams.
 mod claim_window;
 mod claimants;
 mod claims;
 mod feature_state;
-mod key_order;
-mod ordering_key;
+mod keys;
 mod stream;
 mod stream_dispatch;
 
@@ -122,7 +122,7 @@ pub use input::BatchKind;
 pub use input::{
     Claim, ClaimantAction, ClaimantRequest, DeleteConditions, PublishBatch, Receipt, ShardInput,
 };
-pub use key_order::KeyStatistics;
+pub use keys::{KeyLoad, KeyStatistics};
 pub use message_id::{Cursor, MalformedId, MessageId};
 pub use paging::{Page, PagedMessage, Pager};
 pub use peek::{PeekError, PeekRange, Peeked, Selection};
@@ -133,9 +133,10 @@ pub use statistics::{
     ShardTotals,
 };
 pub use store::Amount;
+pub use throttle::LimitedBy;
 pub use warren_model::queue_settings::{
-    DeadLettering, Deduplication, OrderingKey, Overflow, QueueKind, QueueSettings, RetryDelay,
-    RetryType,
+    DeadLettering, Deduplication, KeySource, Limits, Overflow, QueueKind, QueueSettings, Rate,
+    RetryDelay, RetryType,
 };
 
 use alloc::borrow::Cow;
@@ -151,9 +152,7 @@ use activity::Activity;
 use admission::QUORUM_PRIORITY;
 use claimants::Claimants;
 use dead_letters::HELD_BY_ROUTER;
-use dispatch::{
-    DeliveredCounts, GetRecipient, QueueContext, RoundRobinRecipient, SkipReason, SkippedMessage,
-};
+use dispatch::{CorruptMessage, DeliveredCounts, GetRecipient, QueueContext, RoundRobinRecipient};
 use feature_state::FeatureState;
 use lazy_consumers::LazyConsumers;
 use memory_use::MemoryUse;
@@ -161,6 +160,7 @@ use priority_store::PriorityStore;
 use read_ahead::ReadAhead;
 use store::{AckMode, State, StopReason, Transition};
 use stream::Stream;
+use throttle::Pacer;
 
 /// Outcome of a delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -306,13 +306,21 @@ impl Queue {
         if let (None, Some(features)) = (settings.deduplication, &mut self.features) {
             features.deduplication_cache = None;
         }
-        let changes_ordering_key = settings.ordering_key != self.settings.ordering_key;
+        if settings.limits.max_rate != self.settings.limits.max_rate
+            && let Some(features) = &mut self.features
+        {
+            features.pacer = Pacer::default();
+        }
+        if settings.key_source() != self.settings.key_source() {
+            self.store.clear_keys();
+            if let Some(features) = &mut self.features {
+                features.backfill = None;
+            }
+        }
+        self.store.configure_keys(&settings);
         self.settings = settings.into();
         // As in RabbitMQ, changing any policy key restarts the queue's expiry timer.
         self.record_use(now_ms);
-        if changes_ordering_key {
-            self.change_ordering_key();
-        }
     }
 
     /// Restarts the queue's expiry timer (`x-expires`) after a consume, get or declare.
@@ -323,7 +331,7 @@ impl Queue {
     }
 
     /// Returns the next time at which the queue must run, even without an input.
-    fn next_deadline(&mut self) -> Option<u64> {
+    fn next_deadline(&mut self, context: &QueueContext<'_>) -> Option<u64> {
         let stream = self
             .stream
             .as_ref()
@@ -347,6 +355,8 @@ impl Queue {
             expires,
             returns,
             features.assign_at,
+            self.throttle_deadline(context.now_ms),
+            self.backfill_deadline(context),
             self.next_time(),
         ]
         .into_iter()
@@ -392,8 +402,7 @@ impl Queue {
         // Assign before anything expires: a consumer that had free prefetch in time is owed the message.
         self.assign_if_due(context);
         self.end_retry_delays(context);
-        // A message in a retry delay holds up an ordering key change, so check only after ending the delays.
-        self.end_ordering_key_change();
+        self.update_keys(context);
         self.resume_dead_letters(context);
         if self.settings.kind == QueueKind::Delayed {
             return self.route_due_messages(context);
@@ -414,40 +423,36 @@ impl Queue {
         }
     }
 
+    /// Brings the key index up to date before a delivery.
+    fn update_keys(&mut self, context: &mut QueueContext<'_>) {
+        if let Some(keys) = self.store.keys_mut() {
+            keys.end_throttling(context.now_ms);
+            self.backfill_keys(context);
+        }
+    }
+
     /// Delivers ready messages while a consumer can take one.
     fn deliver_ready(&mut self, context: &mut QueueContext<'_>) -> StopReason {
-        let mut scanned = 0;
         loop {
-            let mut skipped = Vec::new();
-            let stop = self.deliver_until(&mut skipped, context);
-            scanned += skipped.len();
-            for message in &skipped {
-                match message.reason {
-                    SkipReason::Corrupt => self.remove_corrupt(message.position, context),
-                    SkipReason::BehindKey { redelivered } => {
-                        self.put_behind_key(message.position, redelivered, context)
-                    }
-                }
-                // Sessions return credit only for messages they send, so return the credit for a skipped message here.
-                self.consumers.grant(message.consumer, 1, 0);
-            }
-            if self.ends_dispatch(scanned) {
-                return StopReason::NoRecipient;
-            }
-            if skipped.is_empty() {
+            let mut corrupt = Vec::new();
+            let stop = self.deliver_once(&mut corrupt, context);
+            if corrupt.is_empty() {
                 return stop;
+            }
+            for message in corrupt {
+                self.remove_corrupt(message.position, context);
+                // Sessions return credit only for messages they send, so return the credit for this one here.
+                self.consumers.grant(message.consumer, 1, 0);
             }
         }
     }
 
-    /// Runs one delivery pass: assigned messages first, then those whose ordering key has become free, then the
-    /// backlog.
+    /// Runs one delivery pass: assigned messages first, then ready ones.
     ///
-    /// Messages that turn out to be undeliverable go into `skipped`. They stay charged to their consumers until the
-    /// caller deals with them.
-    fn deliver_until(
+    /// Messages that turn out to be `corrupt` stay charged to their consumers until the caller removes them.
+    fn deliver_once(
         &mut self,
-        skipped: &mut Vec<SkippedMessage>,
+        corrupt: &mut Vec<CorruptMessage>,
         context: &mut QueueContext<'_>,
     ) -> StopReason {
         let has_ready = self.store.ready() > 0 && !self.is_stopped();
@@ -464,10 +469,7 @@ impl Queue {
         } = context;
         let now_ms = *now_ms;
         let is_urgent = self.claimants.is_some() && self.drops_waiting_messages(now_ms);
-        let order = self
-            .features
-            .as_mut()
-            .and_then(|features| features.key_order.as_deref_mut());
+        let allowance = self.delivery_allowance(now_ms);
         let mut recipient = RoundRobinRecipient {
             queue: self.id,
             consumers: &mut self.consumers,
@@ -480,30 +482,21 @@ impl Queue {
             is_urgent,
             sequence: None,
             delivered: DeliveredCounts::default(),
-            order: order.zip(self.settings.ordering_key),
-            skipped,
+            allowance,
+            corrupt,
         };
         recipient.send_assigned(&mut self.store, settlements);
-        let mut stop = if has_ready {
-            StopReason::Empty
+        // Assigned messages were promised before a policy set any limit, so they don't count towards the rate.
+        let assigned = recipient.delivered.messages;
+        recipient.allowance = allowance.saturating_add(assigned);
+        let stop = if has_ready {
+            self.store.deliver(now_ms, &mut recipient, settlements)
         } else {
             StopReason::NoRecipient
         };
-        while stop == StopReason::Empty
-            && let Some(position) = recipient.next_due()
-        {
-            stop = self
-                .store
-                .deliver_at(position, now_ms, &mut recipient, settlements);
-            if stop == StopReason::Empty {
-                recipient.forget_due(position);
-            }
-        }
-        if stop == StopReason::Empty && recipient.may_scan() {
-            stop = self.store.deliver(now_ms, &mut recipient, settlements);
-        }
         let delivered = recipient.delivered;
         delivered.count(self.activity.counters_mut());
+        self.pace_deliveries(delivered.messages - assigned, now_ms);
         if let Some(position) = delivered.first_redelivered {
             self.count_redelivery(position, now_ms);
         }
@@ -512,7 +505,7 @@ impl Queue {
 
     /// Returns whether delivery of ready messages is suspended.
     fn is_stopped(&self) -> bool {
-        self.settings.paused || self.awaits_claims()
+        self.settings.paused || self.awaits_claims() || self.awaits_backfill()
     }
 
     /// Removes a corrupt message, unless a no-ack delivery has already removed it, and reports the corruption.
@@ -527,11 +520,10 @@ impl Queue {
             }
             true
         });
-        self.finish_key(position);
         context.out.corrupt.push(self.id);
     }
 
-    /// Takes the first ready message for `basic.get`. Returns `None` if the connection `is_drained`.
+    /// Takes the next message for `basic.get`. Returns `None` if the connection `is_drained` or a limit is reached.
     fn get(
         &mut self,
         holder: ConsumerKey,
@@ -547,8 +539,12 @@ impl Queue {
         if self.features.is_some() {
             // A get that was waiting for memory is retried before the queue's own deadline runs, so catch up here.
             self.assign_if_due(context);
+            self.update_keys(context);
             self.expire_heads(true, context);
         }
+        // Check this before the placeholder below counts as an unacknowledged message.
+        let may_deliver =
+            !is_drained && !self.is_stopped() && self.delivery_allowance(context.now_ms) > 0;
         // A claimant is removed as soon as it holds no messages, which can happen partway through the search below.
         // Hold a placeholder to keep it alive.
         let is_claimant = self.consumers.is_claimant(holder);
@@ -560,16 +556,12 @@ impl Queue {
             None
         };
         let mut got = None;
-        if !self.is_stopped() && !is_drained {
-            let mut scanned = 0;
-            while got.is_none()
-                && self.store.ready() > 0
-                && self.may_get(scanned)
-                && self.take_next(holder, no_ack, &mut got, context)
-            {
-                scanned += 1;
+        while may_deliver && got.is_none() && self.store.ready() > 0 {
+            if !self.take_next(holder, no_ack, &mut got, context) {
+                break;
             }
         }
+        self.pace_deliveries(got.is_some().into(), now_ms);
         if let Some(token) = search {
             self.consumers.release(token);
         }
@@ -589,7 +581,7 @@ impl Queue {
     }
 
     /// Takes the next message for `basic.get` and stores it in `got`. Returns false if there is none. Returns true but
-    /// leaves `got` empty if the message was corrupt or has to wait for its ordering key.
+    /// leaves `got` empty if the message was corrupt.
     fn take_next(
         &mut self,
         holder: ConsumerKey,
@@ -599,13 +591,7 @@ impl Queue {
     ) -> bool {
         let timeout = self.settings.consumer_timeout;
         let now_ms = context.now_ms;
-        // Even a no-ack get must respect the ordering key, so hold the message until its key has been checked.
-        let has_order = self.settings.ordering_key.is_some();
-        let token = if !no_ack || has_order {
-            Some(self.consumers.record_get(holder, timeout, now_ms))
-        } else {
-            None
-        };
+        let token = (!no_ack).then(|| self.consumers.record_get(holder, timeout, now_ms));
         let ack_mode = token.map_or(AckMode::Automatic, AckMode::Hold);
         let mut getter = GetRecipient {
             queue: self.id,
@@ -614,17 +600,7 @@ impl Queue {
             got: None,
             corrupt: None,
         };
-        let due = self
-            .features
-            .as_ref()
-            .and_then(|features| features.key_order.as_ref()?.next_due());
-        let settlements = &mut *context.settlements;
-        match due {
-            Some(position) => self
-                .store
-                .deliver_at(position, now_ms, &mut getter, settlements),
-            None => self.store.deliver(now_ms, &mut getter, settlements),
-        };
+        self.store.deliver(now_ms, &mut getter, context.settlements);
         let corrupt = getter.corrupt;
         *got = getter.got;
         if let Some(position) = corrupt {
@@ -634,20 +610,6 @@ impl Queue {
         if let (None, Some(token)) = (&got, token) {
             // No message was available, for example because the head must be dead-lettered first.
             self.consumers.release(token);
-        }
-        if let Some(delivery) = got
-            && has_order
-        {
-            let position = delivery.position;
-            let redelivered = delivery.redelivered;
-            if !self.admits(delivery) {
-                *got = None;
-                self.put_behind_key(position, redelivered, context);
-                return true;
-            }
-            if no_ack {
-                self.settle_get(position, context);
-            }
         }
         got.is_some()
     }

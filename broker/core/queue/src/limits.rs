@@ -45,24 +45,27 @@ pub const CLAIM_TIMEOUT_MILLIS: u64 = 10_000;
 /// messages are requeued immediately.
 pub const DISCONNECTED_CLAIMANTS: usize = 4_096;
 
-/// Maximum messages that a queue with an ordering key scans after a restart to find the first
-/// message for each key. Messages beyond the scan cannot be resumed.
-pub const CLAIM_SCAN_MESSAGES: usize = 16_384;
+/// Maximum fairness keys or ordering keys that a queue indexes at once, at about 300 bytes each.
+/// Later messages stay in the queue, and are indexed and delivered as keys become free.
+pub const KEYS_PER_QUEUE: usize = 250_000;
 
-/// Like [`CLAIM_SCAN_MESSAGES`], in bytes. The scan blocks other queues.
-pub const CLAIM_SCAN_BYTES: usize = 32 << 20;
+/// During a memory alarm, a queue indexes an existing backlog only while it has fewer indexed
+/// messages than this. Later messages wait even if their key is free.
+pub const INDEXED_DURING_ALARM: u64 = 4_096;
 
-/// Maximum busy ordering keys, plus messages waiting on them, that a shard tracks during a memory
-/// alarm. Later messages wait even if their key is free.
-pub const KEY_ENTRIES_DURING_ALARM: u64 = 16_384;
+/// Messages that a shard reads per millisecond to index the keys of existing backlogs. Its queues
+/// share them equally.
+pub const BACKFILL_STEP: u64 = 1_024;
 
-/// During a memory alarm, a shard's
-/// [memory budget for busy keys](crate::Shard::set_key_memory) is divided by this number.
-pub const KEY_MEMORY_SHARE_DURING_ALARM: u64 = 4;
+/// Smallest share of [`BACKFILL_STEP`] that a queue gets.
+pub const BACKFILL_MIN_STEP: u64 = 16;
 
-/// Busy ordering keys guaranteed to each queue, even if other queues have exhausted the shard's
-/// budget.
-pub const KEY_ENTRIES_OF_QUEUE: u64 = 8;
+/// Maximum unindexed messages that an ordered queue reads, blocking its shard, when a sidecar wants to
+/// resume messages after a restart. Messages beyond that cannot be resumed.
+pub const BACKFILL_FOR_CLAIM: u64 = 16_384;
+
+/// A queue with a rate limit makes up for deliveries that are late by at most this time.
+pub const RATE_CATCH_UP_MILLIS: u64 = 50;
 
 /// Maximum arrival timestamps (16 bytes each) that a queue keeps per priority to report the age of
 /// its oldest message. At the limit, two are merged and the age loses precision.

@@ -29,12 +29,8 @@ pub(super) struct MemoryUse {
     pub(super) pageable_bytes: u64,
     /// See [`Shard::backlog_reserve`].
     pub(super) backlog_reserve: u64,
-    /// Busy ordering keys, and messages behind them.
-    pub(super) key_entries: u64,
-    /// Memory of the busy ordering keys.
-    pub(super) key_bytes: u64,
-    /// Queues with an ordering key.
-    pub(super) ordered_queues: u64,
+    /// Number of queues that have messages whose keys aren't indexed.
+    pub(super) backfills: u64,
     /// Number of disconnected claimants.
     pub(super) disconnected: usize,
 }
@@ -45,9 +41,7 @@ impl MemoryUse {
     pub(super) fn replace(&mut self, before: Self, now: Self) {
         self.pageable_bytes = self.pageable_bytes - before.pageable_bytes + now.pageable_bytes;
         self.backlog_reserve = self.backlog_reserve - before.backlog_reserve + now.backlog_reserve;
-        self.key_entries = self.key_entries - before.key_entries + now.key_entries;
-        self.key_bytes = self.key_bytes - before.key_bytes + now.key_bytes;
-        self.ordered_queues = self.ordered_queues - before.ordered_queues + now.ordered_queues;
+        self.backfills = self.backfills - before.backfills + now.backfills;
         self.disconnected = self.disconnected - before.disconnected + now.disconnected;
     }
 }
@@ -66,9 +60,7 @@ impl Queue {
         let now = MemoryUse {
             pageable_bytes: self.store.pageable_bytes(),
             backlog_reserve: self.backlog_reserve(),
-            key_entries: self.key_order().map_or(0, |order| order.entries()),
-            key_bytes: self.key_order().map_or(0, |order| order.key_bytes()),
-            ordered_queues: u64::from(self.settings.ordering_key.is_some()),
+            backfills: u64::from(self.store.unindexed() > 0),
             disconnected: self
                 .claimants
                 .as_ref()

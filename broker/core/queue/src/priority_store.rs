@@ -2,20 +2,26 @@
 //!
 //! The top byte of a position is the priority, so that a position identifies a message of any
 //! store. Sequence numbers are unique in the queue.
+//!
+//! If the queue has a fairness key or an ordering key, this type also keeps the [key index](super::keys) in step with the
+//! messages, and lets it choose the next one to deliver.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use warren_model::Location;
 use warren_model::command::SequenceRange;
 use warren_model::limits::PRIORITY_BYTES;
 
-use super::PositionRange;
+use super::keys::{KeyId, KeyIndex, KeyLabel, Stage};
 use super::paging::Pager;
 use super::settlement_log::SettlementLog;
 use super::store::{
     AckMode, Amount, Body, Census, Extra, FoundMessage, Held, LoggedMessage, Recipient,
     SharedStore, State, StopReason, Store, Transition,
 };
+use super::{PositionRange, QueueSettings};
+use crate::limits::{READ_AHEAD_MESSAGES, READ_AHEAD_SCAN};
 
 /// Messages of one queue.
 #[derive(Debug)]
@@ -27,6 +33,8 @@ pub(super) struct PriorityStore {
     next_sequence: u64,
     /// Messages with smaller sequence numbers may have been delivered in an earlier epoch.
     redelivered_below: u64,
+    /// Set if the queue has a fairness key or an ordering key.
+    keys: Option<Box<KeyIndex>>,
 }
 
 impl Default for PriorityStore {
@@ -36,6 +44,7 @@ impl Default for PriorityStore {
             others: Vec::new(),
             next_sequence: 0,
             redelivered_below: 0,
+            keys: None,
         }
     }
 }
@@ -115,7 +124,8 @@ impl PriorityStore {
 
     /// Bytes of memory that the stores use, including transient messages.
     pub(super) fn memory_bytes(&self) -> u64 {
-        self.stores().map(Store::memory_bytes).sum()
+        let stores: u64 = self.stores().map(Store::memory_bytes).sum();
+        stores + self.keys().map_or(0, KeyIndex::memory_bytes)
     }
 
     /// Number of messages that are not ready.
@@ -153,17 +163,18 @@ impl PriorityStore {
         self.next_sequence - 1
     }
 
-    /// Appends a message of a snapshot.
-    pub(super) fn restore(&mut self, priority: u8, message: LoggedMessage) {
+    /// Appends a message of a snapshot without its key, and returns its position.
+    pub(super) fn restore(&mut self, priority: u8, message: LoggedMessage) -> u64 {
         let LoggedMessage {
             sequence,
             location,
             body_len,
             shared,
             extra,
+            ..
         } = message;
         self.level(priority)
-            .push(sequence, Body::Log { location, shared }, body_len, extra);
+            .push(sequence, Body::Log { location, shared }, body_len, extra)
     }
 
     /// Marks the start of a publish batch, see [`Store::begin_batch`].
@@ -202,24 +213,25 @@ impl PriorityStore {
         self.stores().any(Store::is_holding_back)
     }
 
-    /// Returns the body of the message at `position` if it has the state [`State::Ready`].
-    pub(super) fn ready_body(&self, position: u64) -> Option<Body> {
-        self.store(position)?.ready_body(position)
-    }
-
     /// Releases unused memory of empty stores.
     pub(super) fn shrink(&mut self) {
         self.stores_mut().for_each(Store::shrink);
+        if let Some(keys) = &mut self.keys {
+            keys.shrink();
+        }
     }
 
-    /// Delivers ready messages to `recipient`, highest priority first. Stops at an expired message,
-    /// unless it belongs to the current publish batch.
+    /// Delivers ready messages to `recipient`, highest priority first, and as the key index decides if there is one.
+    /// Stops at an expired message, unless it belongs to the current publish batch.
     pub(super) fn deliver(
         &mut self,
         now_ms: u64,
         recipient: &mut impl Recipient,
         settlements: &mut SettlementLog,
     ) -> StopReason {
+        if self.keys.is_some() {
+            return self.deliver_by_key(now_ms, recipient, settlements);
+        }
         let below = self.redelivered_below;
         for store in self.stores_mut().filter(|store| store.ready() > 0) {
             let stop = store.deliver(below, now_ms, recipient, settlements);
@@ -230,28 +242,13 @@ impl PriorityStore {
         StopReason::Empty
     }
 
-    /// Delivers one message, see [`Store::deliver_at`].
-    pub(super) fn deliver_at(
-        &mut self,
-        position: u64,
-        now_ms: u64,
-        recipient: &mut impl Recipient,
-        settlements: &mut SettlementLog,
-    ) -> StopReason {
-        let below = self.redelivered_below;
-        let store = self.store_mut(position);
-        store.map_or(StopReason::Empty, |store| {
-            store.deliver_at(position, below, now_ms, recipient, settlements)
-        })
-    }
-
     /// Returns the attributes of a message.
     pub(super) fn extra(&self, position: u64) -> Extra {
         let store = self.store(position);
         store.map_or_else(Extra::default, |store| store.extra(position))
     }
 
-    /// Ready messages in the order of delivery, without the first `skip`.
+    /// Ready messages by priority and age, without the first `skip`.
     pub(super) fn peek(&self, skip: u64) -> impl Iterator<Item = FoundMessage> {
         let mut left = skip;
         self.stores().flat_map(move |store| {
@@ -261,7 +258,7 @@ impl PriorityStore {
         })
     }
 
-    /// Ready messages in the order of delivery, starting after `position`.
+    /// Ready messages by priority and age, starting after `position`.
     pub(super) fn peek_after(&self, position: u64) -> impl Iterator<Item = FoundMessage> {
         let priority = Store::priority_of(position);
         self.stores()
@@ -303,10 +300,21 @@ impl PriorityStore {
 
     /// Locations of the next ready messages in the log, in the order of delivery.
     pub(super) fn upcoming(&self) -> impl Iterator<Item = Location> {
-        self.stores().flat_map(Store::upcoming)
+        let by_key = self.keys().map(|keys| {
+            keys.upcoming(READ_AHEAD_MESSAGES.into())
+                .take(READ_AHEAD_SCAN)
+                .filter_map(|position| self.peek_at(position)?.body.location())
+        });
+        let in_order = by_key
+            .is_none()
+            .then(|| self.stores().flat_map(Store::upcoming));
+        by_key
+            .into_iter()
+            .flatten()
+            .chain(in_order.into_iter().flatten())
     }
 
-    /// The next message of each priority, highest first.
+    /// The oldest ready message of each priority, highest first.
     pub(super) fn heads(&mut self) -> impl Iterator<Item = (u64, Extra)> {
         self.stores_mut().filter_map(Store::head)
     }
@@ -353,8 +361,16 @@ impl PriorityStore {
         to: Transition,
         settlements: &mut SettlementLog,
     ) -> Option<FoundMessage> {
-        self.store_mut(position)?
-            .transition(position, from, to, settlements)
+        let indexed = self.indexed(position);
+        let found = self
+            .store_mut(position)?
+            .transition(position, from, to, settlements)?;
+        if let Some((key, before)) = indexed {
+            let after = self.indexed(position).map(|(_, stage)| stage);
+            self.store_mut(position)?.split_if_sparse(position);
+            self.keys_mut()?.record_change(key, position, before, after);
+        }
+        Some(found)
     }
 
     /// Returns the holder token of an unacknowledged message.
@@ -393,27 +409,39 @@ impl PriorityStore {
         &mut self,
         range: PositionRange,
         settlements: &mut SettlementLog,
-        release: impl FnMut(u64, u32) -> bool,
+        mut release: impl FnMut(u64, u32) -> bool,
     ) {
-        if let Some(store) = self.store_mut(range.first) {
-            store.finish(range, settlements, release);
+        if self.keys.is_none() {
+            if let Some(store) = self.store_mut(range.first) {
+                store.finish(range, settlements, release);
+            }
+            return;
+        }
+        let mut rest = Some(range);
+        while let Some(held) = rest.and_then(|rest| self.held_in(rest).next()) {
+            if release(held.position, held.holder) {
+                self.transition(held.position, State::Held, Transition::Removed, settlements);
+            }
+            rest = range.after(held.position);
         }
     }
 
-    /// Requeues unacknowledged messages, see [`Store::requeue`].
+    /// Requeues unacknowledged messages in a queue without keys, see [`Store::requeue`].
     pub(super) fn requeue(
         &mut self,
         range: PositionRange,
         redelivered: bool,
         release: impl FnMut(u32) -> bool,
     ) {
+        debug_assert!(self.keys.is_none());
         if let Some(store) = self.store_mut(range.first) {
             store.requeue(range, redelivered, release);
         }
     }
 
-    /// Requeues the `count` messages for whose holder `is_holder` returns true.
+    /// Requeues the `count` messages for whose holder `is_holder` returns true, in a queue without keys.
     pub(super) fn requeue_held(&mut self, count: u64, is_holder: impl Fn(u32) -> bool) {
+        debug_assert!(self.keys.is_none());
         let mut left = count;
         self.stores_mut()
             .for_each(|store| store.requeue_held(&mut left, &is_holder));
@@ -440,13 +468,32 @@ impl PriorityStore {
     /// Deletes all ready messages and returns their number.
     pub(super) fn purge(&mut self, settlements: &mut SettlementLog) -> u64 {
         let count = self.ready();
-        self.deliver(0, &mut Discard, settlements);
+        if self.keys.is_none() {
+            self.deliver(0, &mut Discard, settlements);
+        } else {
+            while let Some(position) = self.lowest_head() {
+                self.transition(position, State::Ready, Transition::Removed, settlements);
+            }
+        }
         count
     }
 
     /// Deletes ready messages by sequence number.
     pub(super) fn forget(&mut self, range: SequenceRange) {
-        self.stores_mut().for_each(|store| store.forget(range));
+        if self.keys.is_none() {
+            return self.stores_mut().for_each(|store| store.forget(range));
+        }
+        let end = range
+            .first
+            .saturating_add(range.len)
+            .min(self.next_sequence);
+        for sequence in range.first..end {
+            if let Some(position) = self.position_of(sequence) {
+                // The settlement is already in the log.
+                let settlements = &mut SettlementLog::default();
+                self.try_transition(position, State::Ready, Transition::Removed, settlements);
+            }
+        }
     }
 
     /// Returns the position of a logged message.
@@ -553,6 +600,102 @@ impl PriorityStore {
     fn above(&self) -> usize {
         self.others
             .partition_point(|store| store.priority() > self.base.priority())
+    }
+}
+
+/// The key index.
+impl PriorityStore {
+    #[inline]
+    pub(super) fn keys(&self) -> Option<&KeyIndex> {
+        self.keys.as_deref()
+    }
+
+    pub(super) fn keys_mut(&mut self) -> Option<&mut KeyIndex> {
+        self.keys.as_deref_mut()
+    }
+
+    /// Creates the index if the settings have a key, and applies them to it.
+    pub(super) fn configure_keys(&mut self, settings: &QueueSettings) {
+        if settings.key_source().is_some() {
+            self.keys.get_or_insert_default().configure(settings);
+        }
+    }
+
+    /// Drops the index and the keys of all messages.
+    pub(super) fn clear_keys(&mut self) {
+        self.keys = None;
+        self.stores_mut().for_each(Store::clear_keys);
+    }
+
+    /// Number of messages that are missing from the index. 0 if there is no index.
+    #[inline]
+    pub(super) fn unindexed(&self) -> u64 {
+        let Some(keys) = self.keys() else {
+            return 0;
+        };
+        self.stores().map(Store::live).sum::<u64>() - keys.counts().total()
+    }
+
+    /// The messages that are missing from the index, highest priority first.
+    pub(super) fn unindexed_messages(&self) -> impl Iterator<Item = FoundMessage> {
+        self.stores()
+            .flat_map(|store| store.unindexed(self.redelivered_below))
+    }
+
+    /// Adds the first unindexed message of its priority to the index; see [`KeyIndex::insert`].
+    pub(super) fn index(&mut self, position: u64, hash: u64, label: impl FnOnce() -> KeyLabel) {
+        let found = self
+            .store(position)
+            .and_then(|store| store.stage_and_key(position));
+        if let (Some((stage, None)), Some(keys)) = (found, &mut self.keys) {
+            let key = keys.insert(position, stage, hash, label);
+            self.level(Store::priority_of(position))
+                .set_key(position, key);
+        }
+    }
+
+    /// See [`KeyIndex::is_in_order`]. Returns false for an unindexed message, whose key is unknown.
+    pub(super) fn is_in_order(&self, position: u64) -> bool {
+        match (self.indexed(position), self.keys()) {
+            (Some((key, _)), Some(keys)) => keys.is_in_order(key, position),
+            _ => false,
+        }
+    }
+
+    /// Returns the key and stage of the message at `position`, if it is indexed.
+    #[inline]
+    fn indexed(&self, position: u64) -> Option<(KeyId, Stage)> {
+        self.keys()?;
+        let (stage, key) = self.store(position)?.stage_and_key(position)?;
+        Some((key?, stage))
+    }
+
+    /// Like [`Self::deliver`], in the order that the index chooses.
+    fn deliver_by_key(
+        &mut self,
+        now_ms: u64,
+        recipient: &mut impl Recipient,
+        settlements: &mut SettlementLog,
+    ) -> StopReason {
+        let below = self.redelivered_below;
+        while let Some((key, position)) = self.keys().and_then(KeyIndex::next) {
+            let store = self.level(Store::priority_of(position));
+            let stop = store.deliver_at(position, below, now_ms, recipient, settlements);
+            if stop != StopReason::Empty {
+                return stop;
+            }
+            let stage = store.stage_and_key(position).map(|(stage, _)| stage);
+            store.split_if_sparse(position);
+            debug_assert_ne!(
+                stage,
+                Some(Stage::Ready),
+                "message {position} was delivered"
+            );
+            if let Some(keys) = &mut self.keys {
+                keys.record_delivery(key, position, stage, now_ms);
+            }
+        }
+        StopReason::Empty
     }
 }
 

@@ -13,6 +13,7 @@ use super::admission::Arrival;
 use super::claim_window::ClaimWindow;
 use super::claimants::Claimants;
 use super::deduplication::DeduplicationCache;
+use super::keys::{KeyIndex, KeyLabel};
 use super::priority_store::PriorityStore;
 use super::publish_once::PublishState;
 use super::retry_delays::LoggedDelays;
@@ -50,7 +51,10 @@ impl Shard {
                     queue.store =
                         PriorityStore::restored(head.next_sequence, head.redelivered_below);
                     queue.store.set_base_priority(queue.level(None));
-                    reader.messages(&head, |priority, message| queue.restore(priority, message))?;
+                    queue.store.configure_keys(&queue.settings);
+                    reader.messages(&head, |priority, message, key| {
+                        queue.restore(priority, message, key)
+                    })?;
                 }
             }
             if !head.keys.is_empty()
@@ -276,6 +280,7 @@ impl Shard {
             };
             let is_new = queue.replay(Arrival {
                 publish,
+                linked: None,
                 body: Body::logged(&publish, location),
                 time_ms,
             });
@@ -361,11 +366,6 @@ impl Queue {
             return;
         };
         let delays = core::mem::take(&mut features.replayed_delays);
-        if self.settings.ordering_key.is_some() {
-            // Skip the delays: the ordering keys aren't known yet, so later messages with the same key would overtake a
-            // delayed one.
-            return;
-        }
         for (sequence, end) in delays.drain() {
             let Some(position) = self.store.position_of(sequence) else {
                 continue;
@@ -426,6 +426,7 @@ impl Queue {
                 .as_ref()
                 .map(|it| it.logged())
                 .unwrap_or_default(),
+            key_table: self.store.keys().map(KeyIndex::save),
             levels: self.store.share(),
             stream: self.stream.as_ref().map(|stream| stream.messages.share()),
         }
@@ -433,10 +434,13 @@ impl Queue {
 
     /// Adds a message from a snapshot, allocating [`FeatureState`](super::feature_state::FeatureState) if the message
     /// can expire.
-    fn restore(&mut self, priority: u8, message: LoggedMessage) {
+    fn restore(&mut self, priority: u8, message: LoggedMessage, key: Option<&KeyLabel>) {
         if message.extra.time_ms != 0 && self.features.is_none() {
             self.features = Some(Box::default());
         }
-        self.store.restore(priority, message);
+        let position = self.store.restore(priority, message);
+        if let Some(key) = key {
+            self.store.index(position, key.hash, || key.clone());
+        }
     }
 }

@@ -87,26 +87,23 @@ impl Queue {
         };
         let mut acknowledged = 0;
         for range in ranges {
-            self.store
-                .finish(*range, context.settlements, |position, holder| {
-                    let is_holder = match holder {
-                        HELD_BY_ROUTER if channel == ChannelKey::NODE => {
-                            features.dead_letters.finish(position, context.credit);
-                            features.flushes.record_departure(context.now_ms);
-                            true
-                        }
-                        HELD_BY_ROUTER => false,
-                        _ => {
-                            let is_holder = self.consumers.release_on(holder, channel);
-                            acknowledged += u64::from(is_holder);
-                            is_holder
-                        }
-                    };
-                    if is_holder && let Some(order) = &mut features.key_order {
-                        order.finish(position);
+            self.store.finish(
+                *range,
+                context.settlements,
+                |position, holder| match holder {
+                    HELD_BY_ROUTER if channel == ChannelKey::NODE => {
+                        features.dead_letters.finish(position, context.credit);
+                        features.flushes.record_departure(context.now_ms);
+                        true
                     }
-                    is_holder
-                });
+                    HELD_BY_ROUTER => false,
+                    _ => {
+                        let is_holder = self.consumers.release_on(holder, channel);
+                        acknowledged += u64::from(is_holder);
+                        is_holder
+                    }
+                },
+            );
         }
         self.activity.counters_mut().acknowledged += acknowledged;
     }
@@ -214,7 +211,7 @@ impl Queue {
                 self.dead_letter(position, State::Held, DeadLetterReason::Rejected, context)
             }
             Settlement::Return => {
-                let to = self.returned(position, false);
+                let to = Transition::Ready { redelivered: false };
                 self.store
                     .transition(position, State::Held, to, context.settlements);
             }
@@ -284,7 +281,7 @@ impl Queue {
         }
         let to = match ready_at {
             Some(_) => Transition::RetryDelay,
-            None => self.returned(position, true),
+            None => Transition::Ready { redelivered: true },
         };
         let found = self
             .store
@@ -300,7 +297,7 @@ impl Queue {
         while let Some(features) = &mut self.features
             && let Some(position) = features.retry_delays.pop_ended(now_ms)
         {
-            let to = self.returned(position, true);
+            let to = Transition::Ready { redelivered: true };
             let found = self
                 .store
                 .transition(position, State::RetryDelay, to, context.settlements);

@@ -7,8 +7,9 @@ use warren_model::{ConnectionId, ConsumerKey, QueueId};
 
 use super::activity::{DeadLetterCounts, FirstSettlements, QueueCounters, QueueSample};
 use super::dead_letters::HELD_BY_ROUTER;
-use super::key_order::KeyStatistics;
+use super::keys::KeyStatistics;
 use super::publish_once::Publishers;
+use super::throttle::LimitedBy;
 use super::{Amount, Contents, DeadLetterReason, Queue, QueueKind, Redeliveries, Shard};
 
 /// Selects the queues and details that [`Shard::statistics`] returns.
@@ -94,8 +95,15 @@ pub struct QueueStatistics {
     pub first_settlements: FirstSettlements,
     /// Number of times that a client has exceeded the consumer timeout since the process started.
     pub consumer_timeouts: u32,
-    /// The keys that hold up messages. `None`: the queue has no ordering key.
+    /// `None` if the queue has neither a fairness key nor an ordering key.
     pub keys: Option<KeyStatistics>,
+    /// The setting that keeps all ready messages from being delivered right now, if one does.
+    pub limited_by: Option<LimitedBy>,
+    /// How many messages may be unacknowledged at once, given the limits and the keys of the present messages. `None` if
+    /// nothing limits that.
+    pub max_parallel: Option<u64>,
+    /// The highest delivery rate that the limits allow for the present keys. `None` without a rate limit.
+    pub max_per_second: Option<f64>,
     /// Statistics of the consumers. Empty unless [`QueueFilter::consumers`] is set.
     pub consumers: Vec<ConsumerStatistics>,
     /// Connections with their numbers of unacknowledged messages from `basic.get` or from a cancelled consumer. Empty unless
@@ -370,7 +378,7 @@ impl Queue {
                 + self.activity.memory_bytes()
                 + self.store.memory_bytes(),
             consumer_count,
-            has_capacity: consumer_count > 0 && !self.is_stalled(),
+            has_capacity: consumer_count > 0 && !self.is_stalled(now_ms),
             single_active: self.consumers.single_active(),
             exclusive_consumer: self.consumers.exclusive_consumer(),
             head_timestamp: None,
@@ -389,7 +397,13 @@ impl Queue {
             has_only_drained_consumers: self.consumers.are_all_drained(),
             first_settlements: self.activity.first_settlements(),
             consumer_timeouts: self.activity.consumer_timeouts(),
-            keys: self.key_statistics(),
+            keys: self
+                .store
+                .keys()
+                .map(|keys| keys.statistics(self.store.unindexed())),
+            limited_by: self.limited_by(now_ms),
+            max_parallel: self.max_parallel(),
+            max_per_second: self.max_per_second(),
             consumers: if filter.consumers {
                 self.consumer_statistics()
             } else {

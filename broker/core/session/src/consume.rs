@@ -192,6 +192,16 @@ impl Session {
             prefetch: limits,
         };
         let subscription = request.subscription()?;
+        if consume.no_ack && settings.requires_acks() {
+            let setting = if settings.ordering_key.is_some() {
+                "an ordering-key"
+            } else if settings.limits.max_unacked.is_some() {
+                "a max-unacked limit"
+            } else {
+                "a max-unacked-per-key limit"
+            };
+            return Err(self.requires_acks(&queue.name, setting));
+        }
         if !queue.is_temporary() {
             context.connection_counter.mark_worker();
         }
@@ -612,14 +622,21 @@ impl Session {
                 ReplyCode::PreconditionFailed,
                 format!("consumer limit per stream of {STREAM_CONSUMERS} reached"),
             ),
-            SubscribeError::NoAcknowledgements => Exception::channel(
-                ReplyCode::PreconditionFailed,
-                format!(
-                    "queue '{queue}' in vhost '{}' has an x-ordering-key: consume with no_ack=false",
-                    self.vhost
-                ),
-            ),
+            // A policy reached the queue after `basic_consume` had checked its settings.
+            SubscribeError::NoAcknowledgements => {
+                self.requires_acks(queue, "a new ordering-key or max-unacked policy")
+            }
         }
+    }
+
+    fn requires_acks(&self, queue: &str, setting: &str) -> Exception {
+        Exception::channel(
+            ReplyCode::PreconditionFailed,
+            format!(
+                "queue '{queue}' in vhost '{}' has {setting}, which requires acknowledgements: consume with no_ack=false",
+                self.vhost
+            ),
+        )
     }
 }
 

@@ -10,7 +10,7 @@ use alloc::sync::Arc;
 
 use warren_amqp::ReplyCode;
 use warren_model::Exception;
-use warren_model::queue_settings::{QueueKind, QueueSettings};
+use warren_model::queue_settings::{Limits, QueueKind, QueueSettings};
 
 use super::access_control::Identity;
 use super::shovel::SecretJson;
@@ -33,8 +33,8 @@ pub struct MigrationRecord {
 /// The stage of a migration. Queue expiry is suspended in every stage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MigrationStage {
-    /// Only the migration itself may connect. Length limits, delivery limits, pausing and the limit
-    /// on stored bytes are all suspended.
+    /// Only the migration itself may connect. Length limits, all limits on deliveries, pausing and
+    /// the limit on stored bytes are suspended.
     Closed = 0,
     /// Clients may connect, but the backlog is still arriving, so length limits remain suspended.
     Filling = 1,
@@ -61,6 +61,9 @@ impl MigrationStage {
             settings.delivery_limit = None;
             settings.has_explicit_delivery_limit = false;
             settings.paused = false;
+            // An abort has to consume the whole backlog.
+            settings.limits = Limits::NONE;
+            settings.key_limits = Limits::NONE;
         }
     }
 }

@@ -11,7 +11,8 @@ use warren_model::time::interval_millis;
 
 use super::policy::PolicyTarget;
 use super::queue_arguments::{
-    OperatorMerge, PolicyKey, PolicyValue, QUEUE_ARGUMENTS, ordering_key,
+    OperatorMerge, PolicyKey, PolicyValue, QUEUE_ARGUMENTS, check_keys, key_source, lower_rate,
+    rate,
 };
 use super::queue_type::{QueueType, QueueTypes};
 use super::subscriptions::SUBSCRIBERS;
@@ -116,6 +117,9 @@ pub fn policy_key_applies(key: &str, queue_type: &str) -> bool {
 /// Returns the effective value of a key that both a policy and an operator policy set.
 pub(super) fn merge<'v>(name: &str, policy: Value<'v>, operator: Value<'v>) -> Value<'v> {
     let rule = find(name).and_then(|(_, key)| key.operator);
+    if rule == Some(OperatorMerge::LowerRate) {
+        return lower_rate([operator, policy]).unwrap_or(operator);
+    }
     let (Some(own), Some(limit)) = (policy.as_integer(), operator.as_integer()) else {
         return operator;
     };
@@ -123,7 +127,7 @@ pub(super) fn merge<'v>(name: &str, policy: Value<'v>, operator: Value<'v>) -> V
         Some(OperatorMerge::Smaller) => own < limit,
         Some(OperatorMerge::SmallerLimit) => own >= 0 && (limit < 0 || own < limit),
         Some(OperatorMerge::Greater) => own > limit,
-        Some(OperatorMerge::Operator) | None => false,
+        Some(OperatorMerge::Operator | OperatorMerge::LowerRate) | None => false,
     };
     if takes_policy { policy } else { operator }
 }
@@ -140,7 +144,8 @@ impl PolicyValue {
             Self::OneOf(texts) => value.as_str().is_some_and(|text| texts.contains(&text)),
             Self::Names => value.as_array().is_some_and(is_list_of_names),
             Self::Age => value.as_str().is_some_and(is_age),
-            Self::OrderingKey => value.as_str().and_then(ordering_key).is_some(),
+            Self::KeySource => value.as_str().and_then(key_source).is_some(),
+            Self::Rate => rate(value).is_some(),
         }
     }
 }
@@ -187,6 +192,8 @@ pub(super) fn check_definition(definition: &[u8], operator: bool) -> Result<(), 
             return Err(format!("{} {}", shown(value), key.error));
         }
     }
+    check_keys(definition, "")
+        .map_err(|conflict| format!("{} {}", conflict.name, conflict.reason))?;
     check_retry(table)
 }
 

@@ -306,6 +306,7 @@ async fn one(request: ApiRequest) -> ApiResult {
     if let Some(old) = vhost.replaced_queue(&record.name) {
         out.insert("replaces".to_owned(), (*old.name).into());
     }
+    statistics_json::put_limits(&mut out, &request.topology.settings(record));
     let statistics = &request.handles.statistics;
     let filter = QueueFilter {
         queues: Some([record.id].into()),

@@ -112,6 +112,42 @@ async fn changed_statistics_of_a_queue_are_streamed() {
     world.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn delivery_limits_are_streamed_and_told_from_ordering_keys() {
+    let world = World::start().await;
+    let arguments = json!({"x-ordering-key": "routing-key"});
+    world
+        .put(
+            "/queues/%2F/jobs",
+            json!({"durable": true, "arguments": arguments}),
+        )
+        .await;
+    let message = json!({"routing_key": "jobs", "payload": "x", "payload_encoding": "string", "properties": {}});
+    for _ in 0..3 {
+        world
+            .post("/exchanges/%2F/amq.default/publish", message.clone())
+            .await;
+    }
+    let mut lines = Lines::read(&world, "queue=%252F/jobs").await;
+    let ordered = lines
+        .until(|line| line["ready"] == 3 && line["parallel"] == 1)
+        .await;
+    assert_eq!(ordered["parallel_is_limit"], false);
+    assert_eq!(ordered.get("max_per_second"), None);
+
+    let definition = json!({"max-unacked": 1, "max-delivery-rate": "1/d"});
+    let policy = json!({"pattern": "jobs", "apply-to": "queues", "definition": definition});
+    world.put("/policies/%2F/limits", policy).await;
+    let limited = lines
+        .until(|line| line["max_per_second"].is_f64() && line["parallel_is_limit"] == true)
+        .await;
+    assert_eq!(limited["rate_limited"], false, "nothing was delivered yet");
+    let get = json!({"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"});
+    world.post("/queues/%2F/jobs/get", get).await;
+    lines.until(|line| line["rate_limited"] == true).await;
+    world.stop().await;
+}
+
 /// The operator starts a worker for a ready message, and no client causes this change.
 #[tokio::test(flavor = "multi_thread")]
 async fn end_of_a_retry_delay_is_streamed() {

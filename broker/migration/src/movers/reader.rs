@@ -27,7 +27,7 @@ const WITHHELD_TIME: Duration = Duration::from_secs(2);
 /// A queue has messages, but has delivered none for [`WITHHELD_TIME`].
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the queue is not delivering messages, because it is paused, has another active consumer, or is waiting for a retry delay"
+    "the queue is not delivering messages, because it is paused, has another active consumer, or is waiting for a retry delay or a rate limit"
 )]
 pub(super) struct Withheld;
 

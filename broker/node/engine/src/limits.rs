@@ -119,10 +119,6 @@ pub(crate) const COMPACTION_REFERENCES_MIN: u64 = 4_096;
 /// How often the memory allowance for dead letters is renewed.
 pub(crate) const DEAD_LETTER_MEMORY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Busy ordering keys across all shards may use 1/N of the memory limit. Beyond that, messages with
-/// other keys wait in their queue.
-pub(crate) const KEY_MEMORY_SHARE: u64 = 4;
-
 /// A dead letter or delayed message that adds at least this many bytes to the indexes of its target
 /// queues stops moving early in a memory alarm.
 pub(crate) const LARGE_FANOUT_BYTES: u64 = 16 << 10;

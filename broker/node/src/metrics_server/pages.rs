@@ -15,6 +15,7 @@ use warren_engine::mailbox::signal::ShardReport;
 use warren_engine::statistics;
 use warren_engine::statistics::node::NodeReport;
 use warren_model::ShardId;
+use warren_model::queue_settings::Limits;
 use warren_queue::{DeadLetterReason, DeadLettering, QueueFilter, QueueKind, ShardSummary};
 use warren_resources::alarms::memory;
 use warren_telemetry::metrics::Metrics;
@@ -24,8 +25,8 @@ use super::clients::{CHANNELS, CONNECTIONS};
 use super::families::{Families, Family};
 use super::node::{self, NODE, NodeView, RAFT, RAFT_SYSTEMS};
 use super::queues::{
-    COUNTERS, DELAYED, GAUGES, GLOBAL, HEAD_TIMESTAMP, KINDS, NEEDS_CONSUMERS, OLDEST_AGE,
-    ORDERING, QueueFamily, needs_consumers,
+    BUSIEST_KEYS, COUNTERS, DELAYED, GAUGES, GLOBAL, HEAD_TIMESTAMP, KEYS, KINDS, LIMITED,
+    NEEDS_CONSUMERS, OLDEST_AGE, QueueFamily, busiest_keys, needs_consumers,
 };
 use super::selection::Selection;
 use super::streamed_page::{self, ChunkSender, ReaderGone};
@@ -422,7 +423,7 @@ impl PageWriter {
             })
             .await?;
             self.write_backlog_health(topology).await?;
-            self.write_ordering_keys(topology).await?;
+            self.write_keys_and_limits(topology).await?;
             self.write_delayed(topology).await?;
         }
         Ok(())
@@ -447,14 +448,17 @@ impl PageWriter {
         Ok(())
     }
 
-    /// Writes the metrics of queues with an ordering key. RabbitMQ does not have them, so they have Warren's prefix.
-    async fn write_ordering_keys(&mut self, topology: &Topology) -> Result<(), ReaderGone> {
-        let has_key = |queue: &Arc<QueueRecord>| topology.settings(queue).ordering_key.is_some();
-        if !topology.queues().any(has_key) {
+    /// Writes the metrics of queues with keys or limits. RabbitMQ does not have them, so they have Warren's prefix.
+    async fn write_keys_and_limits(&mut self, topology: &Topology) -> Result<(), ReaderGone> {
+        let has_key_or_limit = |queue: &Arc<QueueRecord>| {
+            let settings = topology.settings(queue);
+            settings.key_source().is_some() || settings.limits != Limits::NONE
+        };
+        if !topology.queues().any(has_key_or_limit) {
             return Ok(());
         }
         let prefix = self.out.replace_prefix("warren_");
-        for (family, of) in ORDERING {
+        for (family, of) in KEYS {
             self.out.family(&family);
             self.write_queue_samples(topology, QueueFilter::default(), |queue, out, labels| {
                 if let Some(keys) = &queue.statistics.keys {
@@ -463,6 +467,20 @@ impl PageWriter {
             })
             .await?;
         }
+        self.out.family(&BUSIEST_KEYS);
+        self.write_queue_samples(topology, QueueFilter::default(), |queue, out, labels| {
+            for (key, messages) in queue.statistics.keys.iter().flat_map(busiest_keys) {
+                out.sample(&[labels[0], labels[1], ("key", key)], messages as f64);
+            }
+        })
+        .await?;
+        self.out.family(&LIMITED);
+        self.write_queue_samples(topology, QueueFilter::default(), |queue, out, labels| {
+            if let Some(limit) = queue.statistics.limited_by {
+                out.sample(&[labels[0], labels[1], ("limit", limit.name())], 1.0);
+            }
+        })
+        .await?;
         self.out.replace_prefix(prefix);
         Ok(())
     }

@@ -1,5 +1,7 @@
 //! Metrics of queues, for each queue and as totals.
 
+use std::collections::BTreeMap;
+
 use warren_engine::statistics::QueueReport;
 use warren_queue::{
     KeyStatistics, QueueCounters, QueueKind, QueueSettings, QueueStatistics, ShardSummary,
@@ -121,33 +123,53 @@ pub(super) fn needs_consumers(queue: &QueueReport, settings: &QueueSettings) -> 
     settings.kind != QueueKind::Stream && !is_retry_queue && !is_unread_reply_queue
 }
 
-/// A metric of queues with an ordering key.
+/// A metric of queues with an ordering key or a fairness key.
 type KeyFamily = (Family, fn(&KeyStatistics) -> u64);
 
-/// Ordering keys of a queue.
-pub(super) const ORDERING: [KeyFamily; 3] = [
+/// Totals over the keys of a queue.
+pub(super) const KEYS: [KeyFamily; 3] = [
     (
         Family::gauge(
-            "queue_busy_keys",
-            "Ordering keys with a message in flight or next in line for delivery, by queue",
+            "queue_keys",
+            "Ordering or fairness keys that have messages, by queue",
         ),
-        |keys| keys.busy,
+        |keys| keys.count,
     ),
     (
         Family::gauge(
-            "queue_messages_behind_keys",
-            "Messages waiting behind an earlier message with the same ordering key, by queue",
+            "queue_messages_blocked",
+            "Ready messages whose key is at a limit or busy with an earlier message, by queue",
         ),
-        |keys| keys.behind,
+        |keys| keys.blocked,
     ),
     (
         Family::gauge(
-            "queue_messages_behind_busiest_key",
-            "Messages waiting behind the ordering key with the largest backlog, by queue",
+            "queue_messages_unindexed",
+            "Messages whose key is not indexed yet, after a policy change or because the key index is full",
         ),
-        |keys| keys.busiest.first().map_or(0, |(_, messages)| *messages),
+        |keys| keys.unindexed,
     ),
 ];
+
+pub(super) const BUSIEST_KEYS: Family = Family::gauge(
+    "queue_key_messages",
+    "Ready and unacknowledged messages of a queue's five busiest keys; the key is empty for messages without one",
+);
+
+pub(super) const LIMITED: Family = Family::gauge(
+    "queue_limited",
+    "1 while a limit or the ordering key holds back all ready messages of a queue, otherwise absent",
+);
+
+/// Returns the samples of [`BUSIEST_KEYS`]. Names are shortened, so two keys can share a label, and are then added up.
+pub(super) fn busiest_keys(keys: &KeyStatistics) -> BTreeMap<&str, u64> {
+    let mut messages = BTreeMap::new();
+    for key in &keys.busiest {
+        let label = key.name.as_deref().unwrap_or_default();
+        *messages.entry(label).or_default() += key.ready + key.unacked;
+    }
+    messages
+}
 
 /// A metric of the queue of a delayed exchange.
 type DelayedFamily = (Family, fn(&QueueStatistics) -> u64);

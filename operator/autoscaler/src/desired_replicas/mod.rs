@@ -314,6 +314,10 @@ impl Demand {
         let rates = queues.values().filter_map(|load| load.rates.pod_rate());
         self.saturation
             .record(&statistics, rates.reduce(f64::min), now_ms);
+        // A limit flattens throughput just like saturation, but more pods help as soon as it is raised.
+        if queues.values().any(|load| load.is_at_limit()) {
+            self.saturation.dismiss();
+        }
     }
 
     /// Returns the replica count the workload should have at `now_ms`, given its `current` one.

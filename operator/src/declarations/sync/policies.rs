@@ -296,8 +296,8 @@ impl Sync<'_> {
             _ => "remove".to_owned(),
         };
         let message = format!(
-            "the broker is not applying this policy to the queue, so policy and deadLetters have no effect: {cause} the keys that this \
-             queue type does not support"
+            "the broker is not applying this policy to the queue, so policy, deadLetters, fairnessKey and limits have no effect: {cause} \
+             the keys that this queue type does not support"
         );
         self.add_problem(policy, ObjectReason::Refused, message);
         Ok(())

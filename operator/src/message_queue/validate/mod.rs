@@ -346,8 +346,8 @@ pub enum Refusal {
     },
     /// A policy has the name that the policy of a queue needs.
     #[error(
-        "policy {name} in spec.topology.policies (virtual host {vhost}) conflicts with the policy generated for the policy and \
-         deadLetters fields of queue {name}: rename the policy"
+        "policy {name} in spec.topology.policies (virtual host {vhost}) conflicts with the policy generated for the settings \
+         of queue {name}: rename the policy"
     )]
     SamePolicy {
         /// Virtual host of the policy.

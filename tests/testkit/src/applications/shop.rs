@@ -31,6 +31,14 @@ pub fn build(directory: &Path) -> Result<PathBuf> {
             .args(["--quiet", "--batch-mode", "package"])
             .current_dir(directory.join("warehouse")),
     )?;
+    python()
+}
+
+/// Returns a Python interpreter that has the shop's packages, which include Celery.
+///
+/// # Errors
+/// A package cannot be installed.
+pub fn python() -> Result<PathBuf> {
     let environment = cache_directory()?.join("shop");
     let _lock = Lock::of(
         &environment.with_extension("lock"),
@@ -44,7 +52,8 @@ pub fn build(directory: &Path) -> Result<PathBuf> {
         )?;
     }
     let python = environment.join("bin/python");
-    output_of(&mut install_requirements(&python, directory))?;
+    let shop = workspace().join("deploy/shop");
+    output_of(&mut install_requirements(&python, &shop))?;
     Ok(python)
 }
 

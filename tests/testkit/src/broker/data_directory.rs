@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use rustix::fs::{Advice, fadvise};
 use tempfile::{NamedTempFile, TempDir};
 
 use crate::command::output_of;
@@ -111,6 +112,21 @@ impl DataDirectory {
         let content = self.path().join(".");
         output_of(Command::new("cp").arg("-a").arg(content).arg(copy.path()))?;
         Ok(copy)
+    }
+
+    /// Removes the message log and its checkpoint from the page cache. This has no effect on a file system in memory.
+    ///
+    /// # Errors
+    /// The directory has no log.
+    pub fn drop_page_cache(&self) -> Result<()> {
+        for entry in fs::read_dir(self.path().join("log"))? {
+            // The broker may have renamed a spare file.
+            if let Ok(file) = fs::File::open(entry?.path()) {
+                file.sync_all()?;
+                fadvise(&file, 0, None, Advice::DontNeed)?;
+            }
+        }
+        Ok(())
     }
 
     /// Path of the directory.

@@ -57,6 +57,13 @@ pub(super) fn run(command: &Move, uri: &str, source: &Value) -> Result<(), Comma
         "dest-predeclared": local_vhost.is_some(),
         "dest-ca-certificates": ca,
     });
+    for limit in ["max-delivery-rate", "max-delivery-rate-per-key"] {
+        if let Some(rate) = source["limits"][limit].as_str() {
+            stderr::print_line(&format!(
+                "the move is subject to the queue's {limit} of {rate}. To avoid that, move the messages to a queue without limits first"
+            ));
+        }
+    }
     run_shovel(queue, client, &definition)?;
     if let Some(vhost) = local_vhost {
         let hint = "the destination changed during the move, so messages may have been lost. Compare the depths of the two queues";

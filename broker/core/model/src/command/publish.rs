@@ -589,6 +589,20 @@ impl<'a> Publish<'a> {
         self.message_start..self.message_end()
     }
 
+    /// Returns the message's routing key and content header payload, or `None` for a [`Link`].
+    pub fn routing_key_and_header(&self) -> Option<(&'a [u8], &'a [u8])> {
+        if self.has_flag(IS_LINK) {
+            return None;
+        }
+        let mut message = &self.bytes[self.message()];
+        if self.has_extensions() {
+            Extensions::decode(&mut message);
+        }
+        let after_exchange = &message[usize::from(self.exchange_len)..];
+        let (routing_key, rest) = after_exchange.split_at(self.routing_key_len.into());
+        Some((routing_key, &rest[..self.header_len as usize]))
+    }
+
     /// Decodes the attributes on demand. Few messages have any, so they aren't cached.
     pub fn attributes(&self) -> Attributes<'a> {
         let mut bytes = &self.bytes[self.queues_end()..];

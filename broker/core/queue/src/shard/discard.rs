@@ -40,29 +40,14 @@ impl Queue {
             return ids.to_vec();
         }
         let mut missing = Vec::new();
-        let mut in_line = BTreeSet::new();
-        let mut behind_key = BTreeSet::new();
+        let mut positions = BTreeSet::new();
         for &id in ids {
             match self.ready_message(id, context.started_ms) {
+                Some(found) => _ = positions.insert(found.position),
                 None => missing.push(id),
-                Some(found) if self.store.ready_body(found.position).is_some() => {
-                    in_line.insert(found.position);
-                }
-                Some(found) => {
-                    behind_key.insert(found.position);
-                }
             }
         }
-        // Unpark first, or removing a key's owner could pass the key to a message that is also being removed.
-        if !behind_key.is_empty()
-            && let Some(order) = self.key_order()
-        {
-            order.unpark(&behind_key);
-        }
-        for position in behind_key {
-            self.remove(position, State::BehindKey, context);
-        }
-        for position in in_line {
+        for position in positions {
             self.remove(position, State::Ready, context);
         }
         context.source.reads.has_skipped = true;

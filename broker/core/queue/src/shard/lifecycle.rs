@@ -27,7 +27,7 @@ impl Shard {
             self.update(id, shard_context, |queue, context| {
                 queue.configuring = queue.configuring.saturating_sub(1);
                 queue.configure(settings, context.now_ms);
-                queue.cancel_unordered_consumers(context);
+                queue.cancel_no_ack_consumers(context);
             });
             return;
         }

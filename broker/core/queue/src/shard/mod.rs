@@ -45,7 +45,7 @@ use super::snapshot::LiveRecord;
 use super::{Queue, QueueKind};
 use crate::BatchKind;
 use crate::body_reader::BodyReader;
-use crate::limits::{DELIVERY_RETRY_MILLIS, KEY_MEMORY_SHARE_DURING_ALARM};
+use crate::limits::DELIVERY_RETRY_MILLIS;
 pub use clients::DrainScope;
 pub use restore::StoredMessage;
 
@@ -95,8 +95,6 @@ pub struct Shard {
     waiting_gets: Vec<WaitingGet>,
     /// When to retry `waiting_gets`.
     gets_due_ms: u64,
-    /// See [`Self::set_key_memory`].
-    key_memory: Option<u64>,
     /// See [`Self::set_claim_timeout`].
     claim_timeout: Option<u64>,
     /// See [`Self::set_memory_alarm`].
@@ -175,20 +173,14 @@ impl Shard {
         self.dead_letter_credit.used()
     }
 
-    /// Limits the memory for busy ordering keys across all queues, in bytes. A busy key costs many times as much as a
-    /// waiting message, and the growth is driven by consumers, which alarms don't block. Unlimited by default.
-    pub fn set_key_memory(&mut self, bytes: u64) {
-        self.key_memory = Some(bytes);
-    }
-
     /// Sets how long queues keep messages for a client that may resume, in milliseconds. Defaults to
     /// [`CLAIM_TIMEOUT_MILLIS`](crate::limits::CLAIM_TIMEOUT_MILLIS).
     pub fn set_claim_timeout(&mut self, millis: u64) {
         self.claim_timeout = Some(millis);
     }
 
-    /// Tells the shard whether the memory alarm is on. During an alarm, ordered queues limit how many messages they
-    /// park behind busy keys, and every call also clears the message cache, which only duplicates the log.
+    /// Tells the shard whether the memory alarm is on. During an alarm, queues index only the front of an existing
+    /// backlog by key, and every call also clears the message cache, which only duplicates the log.
     pub fn set_memory_alarm(&mut self, is_on: bool) {
         self.memory_alarm = is_on;
         if is_on {
@@ -221,7 +213,6 @@ impl Shard {
         shard_context: &mut ShardContext<'_>,
         work: impl FnOnce(&mut Queue, &mut QueueContext<'_>) -> R,
     ) -> Option<R> {
-        let queue_count = self.queues.len();
         let queue = self.queues.get_mut(&id)?;
         if ACTIVE {
             // Before `work`, because the sample baseline and the holding times need the old message counts.
@@ -235,27 +226,15 @@ impl Shard {
             started_ms: self.started_ms,
             claim_timeout: self.claim_timeout,
             memory_alarm: self.memory_alarm,
+            backfills: self.memory_use.backfills,
             source,
             out: shard_context.out,
             settlements: &mut self.settlements,
             credit: &mut self.dead_letter_credit,
             dead_letter_counts: &mut self.dead_letter_counts,
         };
-        // The queue can't see the rest of the shard, so pass it the shared budgets before it delivers anything.
+        // The queue can't see the rest of the shard, so pass it the shared budget before it delivers anything.
         queue.consumers.set_room(self.delivery_room);
-        let other_key_entries = self.memory_use.key_entries - queue.memory_use.key_entries;
-        let other_key_bytes = self.memory_use.key_bytes - queue.memory_use.key_bytes;
-        if let Some(order) = queue.key_order() {
-            order.limit_entries(self.memory_alarm, other_key_entries, queue_count as u64);
-            if let Some(mut bytes) = self.key_memory {
-                if self.memory_alarm {
-                    bytes /= KEY_MEMORY_SHARE_DURING_ALARM;
-                }
-                // A new queue isn't included in the total yet.
-                let queues = self.memory_use.ordered_queues.max(1);
-                order.limit_bytes(bytes, other_key_bytes, queues);
-            }
-        }
         let had_clients = queue.has_clients();
         let result = work(queue, &mut context);
         if had_clients && !queue.has_clients() {
@@ -286,7 +265,7 @@ impl Shard {
         queue.count_memory(&mut self.memory_use);
         if ACTIVE {
             queue.record_activity(self.now_ms);
-            if queue.is_lagging() {
+            if queue.is_lagging(self.now_ms) {
                 self.lagging.insert(id);
             } else {
                 self.lagging.remove(&id);
@@ -299,16 +278,11 @@ impl Shard {
         let retry = context.source.awaits_memory
             || context.source.awaits_repair
             || queue.polls_dead_letters();
-        let could_deliver = queue.consumers.has_available() && queue.store.ready() > 0;
-        let retry_at = match queue.key_order() {
-            // Other queues may free keys, or the alarm may end.
-            Some(order) if order.is_full() && could_deliver => {
-                Some(self.now_ms + DELIVERY_RETRY_MILLIS)
-            }
-            Some(order) if order.has_more => Some(self.now_ms + 1),
-            _ => retry.then(|| self.now_ms + DELIVERY_RETRY_MILLIS),
-        };
-        let deadline = retry_at.into_iter().chain(queue.next_deadline()).min();
+        let retry_at = retry.then(|| self.now_ms + DELIVERY_RETRY_MILLIS);
+        let deadline = retry_at
+            .into_iter()
+            .chain(queue.next_deadline(&context))
+            .min();
         if deadline != queue.deadline {
             if let Some(at) = queue.deadline {
                 self.deadlines.remove(&(at, id));

@@ -122,6 +122,7 @@ impl Shard {
                         let mut context = QueueContext {
                             claim_timeout: self.claim_timeout,
                             memory_alarm: self.memory_alarm,
+                            backfills: self.memory_use.backfills,
                             now_ms,
                             started_ms: self.started_ms,
                             source,
@@ -132,6 +133,7 @@ impl Shard {
                         };
                         let arrival = Arrival {
                             publish,
+                            linked: batched.shared.map(SharedMessage::message),
                             body,
                             time_ms,
                         };

@@ -12,28 +12,29 @@
 //! publishers count varint | count × (id u128 | last number varint | time signed, minus the previous time
 //!           | rejections varint | rejections × the last number minus the rejected one, varint)
 //! queue     id varint, minus (previous id + 1) | flags u8 | next_sequence varint | redelivered_below varint
-//!           | settings | keys | delays | claimants | levels varint | levels × level, ascending by priority
-//! keys      count varint | count × (key u128, little-endian | time signed, minus the previous time)
+//!           | settings | deduplication | delays | claimants | key table | levels varint | levels × level, ascending by priority
+//! deduplication count varint | count × (key u128, little-endian | time signed, minus the previous time)
 //! delays    count varint | count × (sequence number varint, minus the previous one | end signed, minus the previous end)
 //! claimants window varint | count varint | count × (token varint | for a claimant of an earlier epoch its window + 1, or 0, varint
 //!           | token of its predecessor, or 0, varint | bound of the predecessor, if it has one, varint)
 //! level     priority u8 | messages varint | messages × message, in order
-//! message   flags u8 | fields
+//! message   flags u8 | fields | if there is a key table, the id of the message's key or 0, varint
 //! ```
 //!
 //! The version is 5. Publishers are those of logged messages that number their publishes.
 //!
 //! Messages with sequence numbers below `redelivered_below` may have been delivered in an earlier
-//! epoch. `keys` are the deduplication keys of logged messages, oldest first. For a stream, the
+//! epoch. `deduplication` lists the deduplication keys of logged messages, oldest first. For a stream, the
 //! format in `stream/snapshot.rs` replaces the levels.
 //!
 //! | Bit of the queue's flags | Meaning |
 //! | --- | --- |
 //! | 0 | The log contains an attach command of this epoch. |
 //! | 1 | `settings` are present, encoded by [`QueueSettings`]. Otherwise all have default values. |
-//! | 2 | `keys` are present. |
+//! | 2 | `deduplication` is present. |
 //! | 3 | `delays` are present: the ends of retry delays, ascending by sequence number. |
 //! | 4 | `claimants` are present. |
+//! | 5 | The `key table` of fairness keys or ordering keys is present, see `keys/saved.rs`. |
 //!
 //! A message is encoded relative to the previous message of its level. The fields whose bit is set
 //! follow in this order:
@@ -56,6 +57,7 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+use core::num::NonZeroU32;
 
 use warren_model::command::{Predecessor, Reference, binary_for_version};
 use warren_model::encoding::{
@@ -65,6 +67,7 @@ use warren_model::{ClaimToken, Location, QueueId};
 
 use super::claimants::{LoggedClaimant, LoggedClaimants};
 use super::compaction::count_live;
+use super::keys::{KeyId, KeyLabel, SavedKeys};
 use super::publish_once::Publishers;
 use super::retry_delays::LoggedDelays;
 use super::store::{Extra, LoggedMessage, SharedStore};
@@ -74,9 +77,10 @@ use super::{QueueKind, QueueSettings};
 const VERSION: u8 = 5;
 const ATTACHED: u8 = 1;
 const CONFIGURED: u8 = 1 << 1;
-const KEYS: u8 = 1 << 2;
+const DEDUPLICATION: u8 = 1 << 2;
 const DELAYS: u8 = 1 << 3;
 const CLAIMANTS: u8 = 1 << 4;
+const KEY_TABLE: u8 = 1 << 5;
 
 /// Limit of sequence numbers. The decoder rejects larger ones, so that additions cannot overflow.
 const SEQUENCE_MAX: u64 = u64::MAX >> 1;
@@ -138,6 +142,8 @@ pub(super) struct QueueSnapshot {
     /// Ends of retry delays by sequence number.
     pub(super) delays: LoggedDelays,
     pub(super) claimants: LoggedClaimants,
+    /// The encoded table of a queue with a key index.
+    pub(super) key_table: Option<Vec<u8>>,
     /// Messages by priority.
     pub(super) levels: Vec<(u8, SharedStore)>,
     /// Messages of a stream, which has no `levels`.
@@ -213,9 +219,10 @@ impl QueueSnapshot {
         out.push(
             bit_if(ATTACHED, self.attached)
                 | bit_if(CONFIGURED, !plain)
-                | bit_if(KEYS, !self.keys.is_empty())
+                | bit_if(DEDUPLICATION, !self.keys.is_empty())
                 | bit_if(DELAYS, !self.delays.is_empty())
-                | bit_if(CLAIMANTS, has_claimants),
+                | bit_if(CLAIMANTS, has_claimants)
+                | bit_if(KEY_TABLE, self.key_table.is_some()),
         );
         put_varint(self.next_sequence, out);
         put_varint(self.redelivered_below, out);
@@ -231,6 +238,9 @@ impl QueueSnapshot {
         if has_claimants {
             self.encode_claimants(out);
         }
+        if let Some(table) = &self.key_table {
+            out.extend_from_slice(table);
+        }
         if let Some(stream) = &self.stream {
             return stream.encode(out);
         }
@@ -238,7 +248,7 @@ impl QueueSnapshot {
         for (priority, messages) in &self.levels {
             out.push(*priority);
             put_varint(messages.logged().count() as u64, out);
-            let mut base = DeltaBase::default();
+            let mut base = DeltaBase::new(self.key_table.is_some());
             messages
                 .logged()
                 .for_each(|message| base.encode(message, out));
@@ -288,9 +298,18 @@ pub(super) struct DeltaBase {
     len: u32,
     time_ms: u64,
     overhead: u32,
+    /// Set if each message is followed by its key.
+    has_keys: bool,
 }
 
 impl DeltaBase {
+    pub(super) fn new(has_keys: bool) -> Self {
+        Self {
+            has_keys,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn encode(&mut self, message: LoggedMessage, out: &mut Vec<u8>) {
         let LoggedMessage {
             sequence,
@@ -298,6 +317,7 @@ impl DeltaBase {
             body_len,
             shared,
             extra,
+            key,
         } = message;
         let mark = out.len();
         out.push(if shared { SHARED } else { 0 });
@@ -318,6 +338,9 @@ impl DeltaBase {
         if extra.count > 0 {
             out[mark] |= COUNT;
             put_varint(extra.count.into(), out);
+        }
+        if self.has_keys {
+            put_varint(key.map_or(0, |key| key.0.get().into()), out);
         }
         self.set_previous(message);
     }
@@ -348,6 +371,12 @@ impl DeltaBase {
             take_varint(bytes).ok_or(SnapshotError::Truncated)?
         };
         let count = u32::try_from(count).map_err(|_| SnapshotError::Invalid("delivery count"))?;
+        let key = if self.has_keys {
+            take_varint(bytes).ok_or(SnapshotError::Truncated)?
+        } else {
+            0
+        };
+        let key = u32::try_from(key).map_err(|_| SnapshotError::Invalid("key"))?;
         let body_len = len.checked_sub(overhead);
         let message = LoggedMessage {
             sequence: sequence.ok_or(SnapshotError::Invalid("sequence number"))?,
@@ -359,6 +388,7 @@ impl DeltaBase {
             body_len: body_len.ok_or(SnapshotError::Invalid("body size"))?,
             shared: mark & SHARED != 0,
             extra: Extra { time_ms, count },
+            key: NonZeroU32::new(key).map(KeyId),
         };
         self.set_previous(message);
         Ok(message)
@@ -379,6 +409,7 @@ impl DeltaBase {
             len: location.len,
             time_ms,
             overhead,
+            has_keys: self.has_keys,
         };
     }
 }
@@ -406,6 +437,7 @@ pub(super) struct QueueHead {
     pub(super) keys: Vec<(u128, u64)>,
     pub(super) delays: LoggedDelays,
     pub(super) claimants: LoggedClaimants,
+    key_table: Option<SavedKeys>,
     levels: u64,
 }
 
@@ -455,7 +487,7 @@ impl<'a> Reader<'a> {
         let flags = take_byte(&mut self.bytes)?;
         let next_sequence = self.number()?;
         let redelivered_below = self.number()?;
-        if flags & !(ATTACHED | CONFIGURED | KEYS | DELAYS | CLAIMANTS) != 0 {
+        if flags & !(ATTACHED | CONFIGURED | DEDUPLICATION | DELAYS | CLAIMANTS | KEY_TABLE) != 0 {
             return Err(SnapshotError::Invalid("queue flags"));
         }
         if redelivered_below > next_sequence || next_sequence > SEQUENCE_MAX {
@@ -471,7 +503,7 @@ impl<'a> Reader<'a> {
         };
         let id = QueueId(id);
         let attached = flags & ATTACHED != 0;
-        let keys = if flags & KEYS == 0 {
+        let keys = if flags & DEDUPLICATION == 0 {
             Vec::new()
         } else {
             self.keys()?
@@ -485,6 +517,11 @@ impl<'a> Reader<'a> {
             LoggedClaimants::default()
         } else {
             self.claimants()?
+        };
+        let key_table = if flags & KEY_TABLE == 0 {
+            None
+        } else {
+            Some(SavedKeys::decode(&mut self.bytes).ok_or(SnapshotError::Invalid("key table"))?)
         };
         let levels = if settings.kind == QueueKind::Stream {
             0
@@ -500,6 +537,7 @@ impl<'a> Reader<'a> {
             keys,
             delays,
             claimants,
+            key_table,
             levels,
         }))
     }
@@ -563,12 +601,12 @@ impl<'a> Reader<'a> {
         Ok(keys)
     }
 
-    /// Decodes the messages of a queue and passes them to `each` with their priorities, in order.
+    /// Decodes the messages of a queue and passes them to `each` with their priorities and keys, in order.
     /// `queue` is the result of the last [`Self::queue`].
     pub(super) fn messages(
         &mut self,
         queue: &QueueHead,
-        mut each: impl FnMut(u8, LoggedMessage),
+        mut each: impl FnMut(u8, LoggedMessage, Option<&KeyLabel>),
     ) -> Result<(), SnapshotError> {
         let mut least = 0;
         for _ in 0..queue.levels {
@@ -577,13 +615,22 @@ impl<'a> Reader<'a> {
                 return Err(SnapshotError::Invalid("priority"));
             }
             least = u16::from(priority) + 1;
-            let mut base = DeltaBase::default();
+            let mut base = DeltaBase::new(queue.key_table.is_some());
+            let mut key_table = queue.key_table.as_ref();
             for _ in 0..self.number()? {
                 let message = base.decode(&mut self.bytes)?;
                 if message.sequence >= queue.next_sequence {
                     return Err(SnapshotError::Invalid("sequence number"));
                 }
-                each(priority, message);
+                let label = match (message.key, key_table) {
+                    (Some(key), Some(table)) => table.get(key),
+                    _ => None,
+                };
+                if label.is_none() {
+                    // Indexed messages come first. The backfill will read the keys of the rest.
+                    key_table = None;
+                }
+                each(priority, message, label);
             }
         }
         Ok(())

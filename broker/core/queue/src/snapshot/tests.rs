@@ -34,6 +34,7 @@ fn snapshot(queues: &[(u32, Messages<'_>)]) -> Snapshot {
                     body_len: location.len / 2,
                     shared,
                     extra: Extra::default(),
+                    key: None,
                 },
             );
         }
@@ -56,6 +57,7 @@ fn snapshot(queues: &[(u32, Messages<'_>)]) -> Snapshot {
             keys,
             delays: LoggedDelays::default(),
             claimants: LoggedClaimants::default(),
+            key_table: None,
             levels,
             stream,
         }
@@ -135,6 +137,7 @@ fn consecutive_messages_of_similar_size_take_one_byte() {
         );
     }
     let queue = QueueSnapshot {
+        key_table: None,
         id: QueueId(1),
         attached: false,
         next_sequence: 10_000,
@@ -203,7 +206,7 @@ fn invalid_values_are_rejected() {
     let cases: [(&[u8], SnapshotError); 10] = [
         (&[1], SnapshotError::Version(1)),
         (
-            &[VERSION, 0, 0, 1, 0, 32, 0, 0, 0],
+            &[VERSION, 0, 0, 1, 0, 64, 0, 0, 0],
             SnapshotError::Invalid("queue flags"),
         ),
         (

@@ -1,15 +1,18 @@
 //! Counts the slots of a store one by one, for the queue's [invariants](crate::invariants).
 
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 
 use super::chunk::{Chunk, LOGGED, PAGED};
 use super::{Amount, State, Store};
 use crate::dead_letters::HELD_BY_ROUTER;
+use crate::keys::{KeyId, Stage};
 
-/// The messages of a queue that are not simply ready, by state.
+/// The messages of a queue that are indexed or not simply ready.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Census {
-    pub(crate) behind_key: u64,
+    /// Key, position and stage of each indexed message, by priority and age.
+    pub(crate) indexed: Vec<(KeyId, u64, Stage)>,
     pub(crate) assigned: u64,
     /// Number of unacknowledged messages by holder token.
     pub(crate) held_by_clients: BTreeMap<u32, u32>,
@@ -34,6 +37,9 @@ impl Store {
             self.count_chunk(chunk, census);
         }
         assert!(end <= self.next_position);
+        if self.chunks.iter().any(|chunk| chunk.keys.is_some()) {
+            self.list_indexed(census);
+        }
 
         let sum = |total: fn(&Chunk) -> u64| self.chunks.iter().map(total).sum::<u64>();
         assert_eq!(self.ready, sum(|chunk| chunk.ready.into()));
@@ -43,6 +49,24 @@ impl Store {
             self.pageable_bytes,
             sum(|chunk| chunk.transient.pageable_bytes)
         );
+    }
+
+    fn list_indexed(&self, census: &mut Census) {
+        let mut has_unindexed = false;
+        for chunk in &self.chunks {
+            for (index, slot) in chunk.slots.iter().enumerate() {
+                match (slot.stage(), chunk.key(index)) {
+                    (Some(stage), Some(key)) => {
+                        assert!(!has_unindexed, "indexed messages come before all others");
+                        census
+                            .indexed
+                            .push((key, chunk.position + index as u64, stage));
+                    }
+                    (Some(_), None) => has_unindexed = true,
+                    (None, _) => {}
+                }
+            }
+        }
     }
 
     fn count_chunk(&self, chunk: &Chunk, census: &mut Census) {
@@ -59,10 +83,6 @@ impl Store {
                         position >= self.cursor || position < self.floor,
                         "the ready message {position} would never be delivered"
                     );
-                    ready.add(bytes);
-                }
-                State::BehindKey => {
-                    census.behind_key += 1;
                     ready.add(bytes);
                 }
                 State::Assigned => census.assigned += 1,

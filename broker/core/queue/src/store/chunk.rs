@@ -10,6 +10,8 @@ use warren_model::command::Message;
 use super::slots::Slots;
 use super::transient::TransientMessages;
 use super::{AckMode, Body, Extra, FoundMessage, Held, Recipient, StopReason, Transition};
+use crate::dead_letters::HELD_BY_ROUTER;
+use crate::keys::{KeyId, Stage};
 use crate::paging::Pager;
 use crate::settlement_log::SettlementLog;
 
@@ -24,8 +26,6 @@ const COPIED_SLOTS: usize = 16;
 pub(crate) enum State {
     /// Ready for delivery.
     Ready,
-    /// Counts as ready, but is managed by the ordering key: either parked behind an earlier message, or due.
-    BehindKey,
     /// [Assigned](crate::assignment) to a consumer, and not sent yet.
     Assigned,
     /// Held by a client or by the dead-letter router.
@@ -38,13 +38,6 @@ pub(crate) enum State {
     Refused,
     /// Removed.
     Removed,
-}
-
-impl State {
-    /// Returns true if no client holds the message and nothing delays it.
-    pub(super) fn is_ready(self) -> bool {
-        matches!(self, Self::Ready | Self::BehindKey)
-    }
 }
 
 /// Flag of messages in the log, which have a sequence number.
@@ -91,6 +84,18 @@ impl Slot {
     pub(super) fn has(&self, flag: u8) -> bool {
         self.flags & flag != 0
     }
+
+    /// Returns the message's stage for the key index, or `None` if it is removed.
+    pub(super) fn stage(&self) -> Option<Stage> {
+        match self.state {
+            State::Ready => Some(Stage::Ready),
+            State::Held if self.holder == HELD_BY_ROUTER => Some(Stage::Leaving),
+            State::Held | State::Assigned => Some(Stage::Unacked),
+            State::RetryDelay => Some(Stage::Delayed),
+            State::DeadLetter | State::Refused => Some(Stage::Leaving),
+            State::Removed => None,
+        }
+    }
 }
 
 /// Parameters of a dispatch.
@@ -100,8 +105,6 @@ pub(super) struct Scan {
     pub(super) cursor: u64,
     /// Exclusive upper bound on the positions to deliver.
     pub(super) end: u64,
-    /// State of the messages to deliver.
-    pub(super) state: State,
     /// Messages with smaller sequence numbers may have been delivered in an earlier epoch.
     pub(super) redelivered_below: u64,
     /// Current time. Expired messages before `batch_start` are not delivered.
@@ -156,6 +159,8 @@ pub(super) struct Chunk {
     pub(super) slots: Slots,
     /// Attributes by slot. `None` until a message has attributes.
     pub(super) extras: Option<Arc<Vec<Extra>>>,
+    /// Keys by slot, up to the last indexed message. `None` until a message is indexed.
+    pub(super) keys: Option<Arc<Vec<Option<KeyId>>>>,
     pub(super) transient: TransientMessages,
 }
 
@@ -171,6 +176,7 @@ impl Chunk {
             stored_bytes: 0,
             slots: Slots::with_capacity(capacity),
             extras: None,
+            keys: None,
             transient: TransientMessages::default(),
         }
     }
@@ -182,6 +188,7 @@ impl Chunk {
             Some(Some(extras)) => extras.clear(),
             _ => self.extras = None,
         }
+        self.keys = None;
         self.transient.clear();
         self.had_unready = false;
         self.position = position;
@@ -249,6 +256,24 @@ impl Chunk {
             .unwrap_or_default()
     }
 
+    /// Returns the key of an indexed message.
+    pub(super) fn key(&self, index: usize) -> Option<KeyId> {
+        *self.keys.as_ref()?.get(index)?
+    }
+
+    /// Records the key of a message. Messages are indexed in order, so no later one has a key.
+    pub(super) fn set_key(&mut self, index: usize, key: KeyId) {
+        let keys = Arc::make_mut(self.keys.get_or_insert_default());
+        keys.resize(index, None);
+        keys.push(Some(key));
+    }
+
+    /// Returns the slots of the messages that have no key yet.
+    pub(super) fn unindexed(&self) -> impl Iterator<Item = usize> {
+        let indexed = self.keys.as_ref().map_or(0, |keys| keys.len());
+        (indexed..self.slots.len()).filter(|index| self.contains(*index))
+    }
+
     /// Returns the holder token of an unacknowledged message.
     pub(super) fn token_mut(&mut self, index: usize) -> Option<&mut u32> {
         self.slots
@@ -284,7 +309,7 @@ impl Chunk {
         }
         self.slots
             .iter()
-            .filter(|slot| !slot.state.is_ready() && slot.state != State::Removed)
+            .filter(|slot| !matches!(slot.state, State::Ready | State::Removed))
             .map(|slot| u64::from(slot.body_len))
             .sum()
     }
@@ -295,7 +320,15 @@ impl Chunk {
             .extras
             .as_ref()
             .map_or(0, |extras| extras.capacity() * size_of::<Extra>());
-        size_of::<Self>() + self.slots.memory_bytes() + extras + self.transient.memory_bytes()
+        let keys = self
+            .keys
+            .as_ref()
+            .map_or(0, |keys| keys.capacity() * size_of::<KeyId>());
+        size_of::<Self>()
+            + self.slots.memory_bytes()
+            + extras
+            + keys
+            + self.transient.memory_bytes()
     }
 
     pub(super) fn end(&self) -> u64 {
@@ -328,7 +361,7 @@ impl Chunk {
             .unwrap_or_default();
         let slots = self.slots.to_mut();
         for (index, slot) in (start..end).zip(&mut slots[start..]) {
-            if slot.state != scan.state {
+            if slot.state != State::Ready {
                 continue;
             }
             let position = self.position + index as u64;
@@ -407,7 +440,7 @@ impl Chunk {
             return None;
         }
         let index = self.slots.iter().position(|slot| match slot.state {
-            State::Ready | State::BehindKey | State::Assigned => true,
+            State::Ready | State::Assigned => true,
             State::Held => slot.holder != ignored_holder,
             State::RetryDelay | State::DeadLetter | State::Refused | State::Removed => false,
         })?;
@@ -424,11 +457,8 @@ impl Chunk {
     /// Indices of the ready messages from `position` on.
     pub(super) fn ready_indices(&self, position: u64) -> impl Iterator<Item = usize> {
         let end = if self.ready == 0 { 0 } else { u64::MAX };
-        self.indices(position, end).filter(|index| {
-            self.slots
-                .get(*index)
-                .is_some_and(|slot| slot.state.is_ready())
-        })
+        self.indices(position, end)
+            .filter(|index| self.is_ready(*index))
     }
 
     pub(super) fn is_ready(&self, index: usize) -> bool {
@@ -486,17 +516,14 @@ impl Chunk {
             .filter(|slot| slot.state == from)?;
         let sequence = self.sequence + u64::from(slot.sequence);
         let bytes = slot.body_len;
-        if from.is_ready() {
+        if from == State::Ready {
             self.ready -= 1;
             self.ready_bytes -= u64::from(bytes);
         }
         let redelivered = slot.has(REDELIVERED);
         match to {
-            Transition::Ready { redelivered } | Transition::BehindKey { redelivered } => {
-                slot.state = match to {
-                    Transition::Ready { .. } => State::Ready,
-                    _ => State::BehindKey,
-                };
+            Transition::Ready { redelivered } => {
+                slot.state = State::Ready;
                 slot.flags |= if redelivered { REDELIVERED } else { 0 };
                 self.ready += 1;
                 self.ready_bytes += u64::from(bytes);

@@ -16,6 +16,7 @@ mod census;
 mod chunk;
 mod shared;
 mod slots;
+mod sparse;
 mod transient;
 
 use alloc::boxed::Box;
@@ -27,6 +28,7 @@ use warren_model::Location;
 use warren_model::command::{Message, Publish, SequenceRange};
 
 use super::PositionRange;
+use super::keys::{KeyId, Stage};
 use super::paging::{PagedMessage, Pager};
 use super::settlement_log::SettlementLog;
 use crate::limits::{EXPIRY_SCAN, READ_AHEAD_SCAN};
@@ -135,7 +137,6 @@ pub(super) struct Held {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Transition {
     Ready { redelivered: bool },
-    BehindKey { redelivered: bool },
     Held(u32),
     RetryDelay,
     DeadLetter,
@@ -186,6 +187,8 @@ pub(super) struct LoggedMessage {
     /// Set if the command has other target queues too.
     pub(super) shared: bool,
     pub(super) extra: Extra,
+    /// Set if the message is in the queue's key index.
+    pub(super) key: Option<KeyId>,
 }
 
 /// Messages of one priority.
@@ -428,16 +431,6 @@ impl Store {
         self.floor > 0
     }
 
-    /// Returns the body of the message at `position` if it has the state [`State::Ready`].
-    pub(super) fn ready_body(&self, position: u64) -> Option<Body> {
-        let chunk = self.chunks.get(self.chunk_at(position))?;
-        let index = position.checked_sub(chunk.position)? as usize;
-        if !chunk.is_ready(index) {
-            return None;
-        }
-        chunk.body(index)
-    }
-
     /// Moves the cursor back to a message that is ready again.
     fn rewind_to(&mut self, position: Option<u64>) {
         if let Some(position) = position {
@@ -469,7 +462,6 @@ impl Store {
             let scan = Scan {
                 cursor,
                 end: u64::MAX,
-                state: State::Ready,
                 redelivered_below,
                 now_ms,
                 batch_start: self.batch_start,
@@ -485,7 +477,7 @@ impl Store {
         StopReason::Empty
     }
 
-    /// Delivers the message at `position`, whose state is [`State::BehindKey`].
+    /// Delivers the ready message at `position` ahead of any earlier ones.
     pub(super) fn deliver_at(
         &mut self,
         position: u64,
@@ -498,7 +490,6 @@ impl Store {
         let scan = Scan {
             cursor: position,
             end: position + 1,
-            state: State::BehindKey,
             redelivered_below,
             now_ms,
             batch_start: self.batch_start,
@@ -609,11 +600,11 @@ impl Store {
             })
     }
 
-    /// Returns the message at `position` if it is ready, even if it is waiting for its ordering key.
+    /// Returns the message at `position` if it is ready.
     pub(super) fn peek_ready(&self, position: u64, redelivered_below: u64) -> Option<FoundMessage> {
         let chunk = self.chunks.get(self.chunk_at(position))?;
         let index = position.checked_sub(chunk.position)? as usize;
-        if !chunk.slots.get(index)?.state.is_ready() {
+        if !chunk.is_ready(index) {
             return None;
         }
         chunk.peek(index, redelivered_below)
@@ -634,6 +625,43 @@ impl Store {
         position
             .checked_sub(chunk.position)
             .is_some_and(|index| chunk.contains(index as usize))
+    }
+
+    /// Returns the stage of the message at `position`, and its key if it is indexed.
+    pub(super) fn stage_and_key(&self, position: u64) -> Option<(Stage, Option<KeyId>)> {
+        let chunk = self.chunks.get(self.chunk_at(position))?;
+        let index = position.checked_sub(chunk.position)? as usize;
+        Some((chunk.slots.get(index)?.stage()?, chunk.key(index)))
+    }
+
+    /// Records the key of the first [unindexed](Self::unindexed) message, which is at `position`.
+    pub(super) fn set_key(&mut self, position: u64, key: KeyId) {
+        let at = self.chunk_at(position);
+        let chunk = &mut self.chunks[at];
+        chunk.set_key((position - chunk.position) as usize, key);
+        if position == chunk.position && at > 0 {
+            // The previous chunk has just stopped growing.
+            self.split_if_sparse(self.chunks[at - 1].position);
+        }
+    }
+
+    /// Forgets the keys of all messages.
+    pub(super) fn clear_keys(&mut self) {
+        for chunk in &mut self.chunks {
+            chunk.keys = None;
+        }
+    }
+
+    /// Messages in any state that have no key yet, in order. They come after all indexed ones.
+    pub(super) fn unindexed(&self, redelivered_below: u64) -> impl Iterator<Item = FoundMessage> {
+        let is_indexed = |chunk: &Chunk| chunk.live > 0 && chunk.unindexed().next().is_none();
+        self.chunks
+            .range(self.chunks.partition_point(is_indexed)..)
+            .flat_map(move |chunk| {
+                chunk
+                    .unindexed()
+                    .filter_map(move |index| chunk.peek(index, redelivered_below))
+            })
     }
 
     /// Changes the state of the message at `position` if its state is `from`. Returns the message.

@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 use super::chunk::{Chunk, LOGGED, SHARED, State};
 use super::slots::Slots;
 use super::{Extra, LoggedMessage};
+use crate::keys::KeyId;
 use crate::snapshot::DeltaBase;
 
 /// Chunks of a store at the time of a snapshot.
@@ -22,7 +23,10 @@ pub(crate) struct SharedStore(Vec<SnapshotChunk>);
 enum SnapshotChunk {
     Shared(SharedChunk),
     /// The logged messages in the format of a snapshot.
-    Encoded(Box<[u8]>),
+    Encoded {
+        bytes: Box<[u8]>,
+        has_keys: bool,
+    },
 }
 
 #[derive(Debug, Clone)]
@@ -30,6 +34,7 @@ struct SharedChunk {
     sequence: u64,
     slots: Slots,
     extras: Option<Arc<Vec<Extra>>>,
+    keys: Option<Arc<Vec<Option<KeyId>>>>,
 }
 
 impl SharedStore {
@@ -49,24 +54,29 @@ impl SnapshotChunk {
             sequence: chunk.sequence,
             slots: chunk.slots.clone(),
             extras: chunk.extras.clone(),
+            keys: chunk.keys.clone(),
         };
         if !chunk.had_unready || chunk.slots.is_packed() {
             return Self::Shared(shared);
         }
-        let mut base = DeltaBase::default();
+        let has_keys = chunk.keys.is_some();
+        let mut base = DeltaBase::new(has_keys);
         let mut bytes = Vec::new();
         for message in shared.logged() {
             base.encode(message, &mut bytes);
         }
-        Self::Encoded(bytes.as_slice().into())
+        Self::Encoded {
+            bytes: bytes.as_slice().into(),
+            has_keys,
+        }
     }
 
     fn logged(&self) -> impl Iterator<Item = LoggedMessage> {
-        let (mut shared, mut bytes) = match self {
-            Self::Shared(shared) => (Some(shared.logged()), &[][..]),
-            Self::Encoded(bytes) => (None, &**bytes),
+        let (mut shared, mut bytes, has_keys) = match self {
+            Self::Shared(shared) => (Some(shared.logged()), &[][..], false),
+            Self::Encoded { bytes, has_keys } => (None, &**bytes, *has_keys),
         };
-        let mut base = DeltaBase::default();
+        let mut base = DeltaBase::new(has_keys);
         core::iter::from_fn(move || match &mut shared {
             Some(messages) => messages.next(),
             None if bytes.is_empty() => None,
@@ -82,6 +92,7 @@ impl SharedChunk {
             .as_ref()
             .map(|extras| &extras[..])
             .unwrap_or_default();
+        let keys = self.keys.as_deref().map_or(&[][..], Vec::as_slice);
         let live = self
             .slots
             .iter()
@@ -93,6 +104,7 @@ impl SharedChunk {
             body_len: slot.body_len,
             shared: slot.has(SHARED),
             extra: extras.get(index).copied().unwrap_or_default(),
+            key: keys.get(index).copied().flatten(),
         })
     }
 }

@@ -289,6 +289,7 @@ fn distant_sequence_numbers_start_a_new_chunk() {
                 body_len: 60,
                 shared: false,
                 extra: Extra::default(),
+                key: None,
             },
         );
     }
@@ -470,6 +471,7 @@ fn different_messages_keep_their_attributes() {
             body_len: sequence as u32 % 7,
             shared: sequence % 600 == 7,
             extra: Extra::default(),
+            key: None,
         };
         store.restore(0, message);
         expected.push(message);

@@ -36,6 +36,7 @@ impl SharedStream {
             body_len: record.location.len,
             shared: record.shared,
             extra: Extra::default(),
+            key: None,
         })
     }
 

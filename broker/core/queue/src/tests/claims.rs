@@ -4,6 +4,7 @@ use alloc::boxed::Box;
 
 use warren_model::ClaimToken;
 
+use super::throttle::{limited, limited_per_key, max_unacked};
 use super::*;
 use crate::limits::{CLAIM_TIMEOUT_MILLIS, DISCONNECTED_CLAIMANTS};
 
@@ -251,7 +252,7 @@ fn purge_includes_the_messages_that_are_held_back() {
 
 fn ordered(bodies: &[&str]) -> World {
     let mut world = World::with(QueueSettings {
-        ordering_key: Some(OrderingKey::ROUTING_KEY),
+        ordering_key: Some(KeySource::ROUTING_KEY),
         ..logged()
     });
     for body in bodies {
@@ -266,12 +267,40 @@ fn claimed_message_keeps_its_ordering_key() {
     before.join_claimant(1, 1);
     for mut world in next_leaders(&before) {
         world.subscribe(consumer(5), false, 0);
-        assert_eq!(world.take_bodies(), [""; 0], "the keys are unknown");
+        assert_eq!(world.take_bodies(), [""; 0], "any key may be busy");
         assert_eq!(world.claim(2, 1, &[0]), [true]);
         assert_eq!(world.take_bodies(), ["b1"]);
         world.settle(&[0], Settlement::Ack);
         assert_eq!(world.take_bodies(), ["a2"]);
     }
+}
+
+#[test]
+fn resumed_messages_count_towards_the_limits() {
+    for settings in [limited(max_unacked(1)), limited_per_key(max_unacked(1))] {
+        // The backlog reaches beyond the resume window.
+        let before = with_job(settings, &["job"; 100]);
+        for mut world in next_leaders(&before) {
+            world.subscribe(consumer(5), false, 0);
+            assert_eq!(world.take_bodies(), [""; 0]);
+            assert_eq!(world.claim(2, 1, &[0]), [true]);
+            assert_eq!(world.take_bodies(), [""; 0]);
+            world.settle(&[0], Settlement::Ack);
+            assert_eq!(world.take_bodies(), ["job"]);
+        }
+    }
+}
+
+#[test]
+fn ordered_message_can_be_resumed_before_the_backfill_reaches_it() {
+    let mut before = with_job(logged(), &["1", "2"]);
+    let settings = ordering::ordered(logged());
+    ordering::configure(&mut before, settings);
+    let mut world = before.restarted();
+    world.log.cached = Some(alloc::collections::BTreeSet::new());
+    world.tick(NOW);
+    assert_eq!(world.key_statistics().unindexed, 2);
+    assert_eq!(world.claim(2, 1, &[0]), [true]);
 }
 
 #[test]

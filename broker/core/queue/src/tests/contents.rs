@@ -161,7 +161,7 @@ fn message_in_a_retry_delay_keeps_a_reserve() {
 #[test]
 fn purge_frees_the_ordering_key_of_a_delayed_message() {
     let mut world = World::with(QueueSettings {
-        ordering_key: Some(OrderingKey::ROUTING_KEY),
+        ordering_key: Some(KeySource::ROUTING_KEY),
         ..careful()
     });
     let properties = BasicProperties::default();

@@ -16,6 +16,8 @@ mod delivery_limit;
 mod discard;
 mod drain;
 mod duplicate_dead_letters;
+mod fairness;
+mod fairness_model;
 mod flow_control;
 mod head_timestamp;
 mod lifecycle;
@@ -36,6 +38,7 @@ mod publish_once;
 mod read_ahead;
 mod statistics;
 mod streams;
+mod throttle;
 
 use alloc::vec;
 use alloc::vec::Vec;

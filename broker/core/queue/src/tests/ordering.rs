@@ -8,41 +8,61 @@ use super::*;
 
 pub(super) fn ordered(settings: QueueSettings) -> QueueSettings {
     QueueSettings {
-        ordering_key: Some(OrderingKey::ROUTING_KEY),
+        ordering_key: Some(KeySource::ROUTING_KEY),
         ..settings
     }
 }
 
 /// Publishes bodies like `a1`, whose first letter is the routing key.
 pub(super) fn publish_keyed(world: &mut World, bodies: &[impl AsRef<str>]) {
-    let logged = world.shard.queues[&QUEUE].settings.logged;
-    let mut commands = Vec::new();
-    for body in bodies {
-        let start = commands.len();
-        let body = body.as_ref();
-        PublishHead {
-            exchange_len: 0,
-            routing_key_len: 1,
-            header_len: 0,
-            body_len: body.len() as u32,
-            attributes: Attributes::default(),
+    world.publish_routed(
+        bodies
+            .iter()
+            .map(|body| (&body.as_ref()[..1], body.as_ref())),
+    );
+}
+
+impl World {
+    /// Publishes pairs of a routing key and a body in one batch, and commits.
+    pub(super) fn publish_routed<'a>(
+        &mut self,
+        messages: impl Iterator<Item = (&'a str, &'a str)>,
+    ) {
+        let logged = self.shard.queues[&QUEUE].settings.logged;
+        let mut commands = Vec::new();
+        let mut count = 0;
+        for (routing_key, body) in messages {
+            let start = commands.len();
+            PublishHead {
+                exchange_len: 0,
+                routing_key_len: routing_key.len() as u16,
+                header_len: 0,
+                body_len: body.len() as u32,
+                attributes: Attributes::default(),
+            }
+            .encode([QUEUE].into_iter(), &mut commands);
+            commands.extend_from_slice(routing_key.as_bytes());
+            commands.extend_from_slice(body.as_bytes());
+            if logged {
+                add_checksum(&mut commands, start);
+            }
+            count += 1;
         }
-        .encode([QUEUE].into_iter(), &mut commands);
-        commands.extend_from_slice(&body.as_bytes()[..1]);
-        commands.extend_from_slice(body.as_bytes());
-        if logged {
-            add_checksum(&mut commands, start);
-        }
+        self.handle(ShardInput::Publish(PublishBatch {
+            logged,
+            commands: Bytes::from(commands),
+            linked: Vec::new(),
+            queue_bytes: 0,
+            count,
+            receipts: vec![],
+            copies: Vec::new(),
+        }));
+        self.commit();
     }
-    world.handle(ShardInput::Publish(PublishBatch {
-        logged,
-        commands: Bytes::from(commands),
-        linked: Vec::new(),
-        queue_bytes: 0,
-        count: bodies.len() as u32,
-        receipts: vec![],
-        copies: Vec::new(),
-    }));
+}
+
+pub(super) fn configure(world: &mut World, settings: QueueSettings) {
+    world.handle(create_queue(settings));
     world.commit();
 }
 
@@ -148,7 +168,6 @@ fn limits_and_purge_include_messages_behind_keys() {
     }));
     world.subscribe(consumer(1), false, 1);
     publish_keyed(&mut world, &["a1"]);
-    // The second consumer puts the messages behind their key.
     world.subscribe(consumer(2), false, 1);
     publish_keyed(&mut world, &["a2", "a3", "a4", "a5"]);
     assert_eq!(world.ready(), 3);
@@ -198,101 +217,31 @@ fn consumer_without_acknowledgements_is_refused() {
 }
 
 #[test]
-fn long_backlog_of_a_busy_key_is_looked_at_once() {
+fn free_key_is_found_at_once_behind_a_long_backlog() {
     let mut world = World::with(ordered(memory()));
     let backlog: Vec<String> = (0..10_000).map(|number| format!("a{number}")).collect();
     publish_keyed(&mut world, &backlog);
     publish_keyed(&mut world, &["b"]);
-    world.subscribe(consumer(1), false, 2);
-    let mut now = NOW;
-    while let Some(next) = world.shard.next_deadline() {
-        now = now.max(next);
-        world.tick(now);
-    }
-    assert_eq!(bodies(&mut world), ["a0", "b"]);
-    let queue = &world.shard.queues[&QUEUE];
-    let keys = queue.key_statistics().expect("it has keys");
-    assert_eq!((keys.busy, keys.behind), (2, 9_999));
-    assert_eq!(keys.busiest, [("a".into(), 9_999)]);
-}
-
-/// Returns a queue in which 30,000 messages with the key `a` come before one with the key `b`.
-fn with_long_backlog() -> World {
-    let mut world = World::with(ordered(memory()));
-    let backlog: Vec<String> = (0..30_000).map(|number| format!("a{number}")).collect();
-    publish_keyed(&mut world, &backlog);
-    publish_keyed(&mut world, &["b"]);
-    world
-}
-
-fn behind_keys(world: &World) -> u64 {
-    let keys = world.shard.queues[&QUEUE].key_statistics();
-    keys.expect("it has keys").behind
+    assert_eq!(world.get_one().expect("a message").0, "a0");
+    assert_eq!(world.get_one().expect("a message").0, "b");
+    let statistics = world.queue_statistics();
+    assert_eq!(statistics.limited_by, Some(LimitedBy::OrderingKey));
+    assert_eq!(statistics.max_parallel, Some(2));
+    let keys = world.key_statistics();
+    assert_eq!((keys.count, keys.blocked), (2, 9_999));
+    assert_eq!(keys.busiest[0].name.as_deref(), Some("a"));
 }
 
 #[test]
-fn few_messages_wait_behind_keys_during_a_memory_alarm() {
-    let mut world = with_long_backlog();
-    world.shard.set_memory_alarm(true);
-    world.subscribe(consumer(1), false, 2);
-    (1..100).for_each(|second| world.tick(NOW + second * 1_000));
-    assert_eq!(bodies(&mut world), ["a0"]);
-    // The busy key is an entry, too.
-    assert_eq!(behind_keys(&world) + 1, limits::KEY_ENTRIES_DURING_ALARM);
-    world.settle(&[0], Settlement::Ack);
-    assert_eq!(bodies(&mut world), ["a1"], "the busy key continues");
-    world.shard.set_memory_alarm(false);
-    (100..200).for_each(|second| world.tick(NOW + second * 1_000));
-    assert_eq!(bodies(&mut world), ["b"]);
-}
-
-#[test]
-fn queues_share_the_key_entries_of_a_memory_alarm() {
-    use crate::limits::KEY_ENTRIES_DURING_ALARM;
-    let mut world = with_long_backlog();
-    for other in 1..4 {
-        world.handle(ShardInput::Create {
-            queue: QueueId(QUEUE.0 + other),
-            settings: QueueSettings::default(),
-        });
-    }
-    world.shard.set_memory_alarm(true);
-    // Pretend that another queue has used up all entries.
-    let other = world.shard.queues.get_mut(&QueueId(QUEUE.0 + 1));
-    other.expect("a queue").memory_use.key_entries += KEY_ENTRIES_DURING_ALARM;
-    world.shard.memory_use.key_entries += KEY_ENTRIES_DURING_ALARM;
-    world.subscribe(consumer(1), false, 2);
-    (1..100).for_each(|second| world.tick(NOW + second * 1_000));
-    assert_eq!(bodies(&mut world), ["a0"]);
-    assert_eq!(behind_keys(&world) + 1, KEY_ENTRIES_DURING_ALARM / 4);
-}
-
-#[test]
-fn messages_with_further_keys_stay_in_line_while_busy_keys_use_their_memory() {
-    let mut world = World::with(ordered(memory()));
-    world.shard.set_key_memory(10 * 128);
-    let backlog: Vec<String> = ('a'..='z').map(String::from).collect();
-    publish_keyed(&mut world, &backlog);
+fn ttl_applies_behind_a_busy_key() {
+    let mut world = World::with(ordered(QueueSettings {
+        message_ttl: Some(100),
+        ..logged()
+    }));
     world.subscribe(consumer(1), false, 0);
-    assert_eq!(bodies(&mut world), backlog[..10]);
-    world.settle(&[3, 4], Settlement::Ack);
-    assert_eq!(bodies(&mut world), ["k", "l"]);
-    world.handle(detach(1));
-    world.subscribe(consumer(2), false, 0);
-    assert_eq!(bodies(&mut world).len(), 10, "the returned messages");
-}
-
-#[test]
-fn get_looks_at_a_limited_number_of_messages() {
-    let mut world = with_long_backlog();
-    for _ in 0..2 {
-        world.handle(ShardInput::Get {
-            queue: QUEUE,
-            holder: consumer(3),
-            no_ack: false,
-        });
-    }
-    assert_eq!(behind_keys(&world), 2_000);
+    publish_keyed(&mut world, &["a1", "a2", "a3"]);
+    world.run_until(NOW + 100);
+    assert_eq!((bodies(&mut world), world.ready()), (vec!["a1".into()], 0));
 }
 
 #[test]

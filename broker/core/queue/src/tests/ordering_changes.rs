@@ -1,12 +1,9 @@
 //! A policy sets, changes or removes the ordering key of a queue in use.
 
-use super::ordering::{bodies, ordered, publish_keyed};
+use super::fairness::fair;
+use super::ordering::{bodies, configure, ordered, publish_keyed};
 use super::*;
-
-fn configure(world: &mut World, settings: QueueSettings) {
-    world.handle(create_queue(settings));
-    world.commit();
-}
+use crate::limits::BACKFILL_STEP;
 
 #[test]
 fn queued_messages_are_ordered_after_the_change_and_after_a_restart() {
@@ -23,7 +20,7 @@ fn queued_messages_are_ordered_after_the_change_and_after_a_restart() {
 }
 
 #[test]
-fn deliveries_pause_until_earlier_ones_are_settled() {
+fn earlier_deliveries_block_only_their_own_keys() {
     for settings in [memory(), logged(), quorum()] {
         let mut world = World::with(settings.clone());
         world.subscribe(consumer(1), false, 0);
@@ -32,18 +29,40 @@ fn deliveries_pause_until_earlier_ones_are_settled() {
         configure(&mut world, ordered(settings));
         publish_keyed(&mut world, &["a4", "b1"]);
         world.settle(&[2, 1], Settlement::Requeue);
-        assert!(bodies(&mut world).is_empty());
+        assert_eq!(bodies(&mut world), ["b1"]);
         assert_eq!(world.get_one(), None);
         assert_eq!(world.shard.next_deadline(), None);
         world.settle(&[0], Settlement::Ack);
-        assert_eq!(bodies(&mut world), ["a2", "b1"]);
+        assert_eq!(bodies(&mut world), ["a2"]);
         world.settle(&[1], Settlement::Ack);
         assert_eq!(world.take_deliveries(), [(1, "a3".into(), true)]);
     }
 }
 
 #[test]
-fn deliveries_pause_until_earlier_retry_delays_end() {
+fn deliveries_pause_until_the_keys_of_earlier_ones_are_known() {
+    let by_header = QueueSettings {
+        fairness_key: Some(KeySource::header("absent")),
+        ..logged()
+    };
+    let mut world = World::with(fair(logged()));
+    let backlog = vec!["a"; 2 * BACKFILL_STEP as usize];
+    publish_keyed(&mut world, &["a", "b1"]);
+    publish_keyed(&mut world, &backlog);
+    publish_keyed(&mut world, &["c1"]);
+    world.subscribe(consumer(1), false, 3);
+    assert_eq!(bodies(&mut world), ["a", "b1", "c1"]);
+    configure(&mut world, by_header);
+    world.tick(NOW + 1);
+    configure(&mut world, ordered(logged()));
+    world.settle(&[0], Settlement::Ack);
+    assert!(bodies(&mut world).is_empty(), "`c1` could have any key");
+    world.run_until(NOW + 10);
+    assert_eq!(bodies(&mut world), ["a"]);
+}
+
+#[test]
+fn earlier_retry_delay_blocks_its_key() {
     let settings = QueueSettings {
         retry_delay: Some(RetryDelay {
             retry_type: RetryType::All,
@@ -86,8 +105,7 @@ fn removal_of_the_key_releases_the_messages_behind_keys() {
     configure(&mut world, logged());
     let expected = ["a2", "a3"].map(|body| (1, body.into(), false));
     assert_eq!(world.take_deliveries(), expected);
-    assert_eq!(world.shard.queues[&QUEUE].key_statistics(), None);
-    assert_eq!(world.shard.memory_use.key_entries, 0);
+    assert_eq!(world.queue_statistics().keys, None);
 }
 
 #[test]
@@ -96,13 +114,11 @@ fn messages_behind_keys_are_ordered_by_the_new_key() {
     world.subscribe(consumer(1), false, 0);
     publish_keyed(&mut world, &["a1", "a2", "a3"]);
     let by_header = QueueSettings {
-        ordering_key: Some(OrderingKey::header("absent")),
+        ordering_key: Some(KeySource::header("absent")),
         ..logged()
     };
     configure(&mut world, by_header);
-    assert_eq!(bodies(&mut world), ["a1"]);
-    world.settle(&[0], Settlement::Ack);
-    assert_eq!(bodies(&mut world), ["a2", "a3"]);
+    assert_eq!(bodies(&mut world), ["a1", "a2", "a3"]);
 }
 
 #[test]

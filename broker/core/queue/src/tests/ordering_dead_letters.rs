@@ -87,6 +87,28 @@ fn length_limit_drops_messages_behind_a_dead_letter() {
     assert_eq!(bodies(&mut world), ["a3"]);
 }
 
+#[test]
+fn overflowing_queue_keeps_delivering_while_its_dead_letters_are_in_flight() {
+    for (overflow, next) in [
+        (Overflow::DropHead, "a3"),
+        (Overflow::RejectPublishDeadLetter, "a2"),
+    ] {
+        let settings = QueueSettings {
+            max_length: Some(1),
+            overflow,
+            ..logged()
+        };
+        let mut world = World::with(with_dead_letters(settings, DeadLettering::AtMostOnce));
+        world.subscribe(consumer(1), false, 0);
+        for body in ["a1", "a2", "a3"] {
+            publish_keyed(&mut world, &[body]);
+        }
+        assert_eq!(world.take_dead_letters().len(), 1);
+        world.settle(&[0], Settlement::Ack);
+        assert_eq!(bodies(&mut world), ["a1", next]);
+    }
+}
+
 /// A step of a random run.
 #[derive(Debug, Clone)]
 enum Step {

@@ -8,7 +8,7 @@ use super::*;
 /// Returns a queue with one message for each key.
 fn with_keys(keys: &[Value<'_>]) -> World {
     let mut world = World::with(QueueSettings {
-        ordering_key: Some(OrderingKey::header("customer")),
+        ordering_key: Some(KeySource::header("customer")),
         ..logged()
     });
     for key in keys {
@@ -163,7 +163,9 @@ fn keys_in_the_log_and_in_a_snapshot_are_compared_like_new_ones() {
 #[test]
 fn statistics_show_a_key_as_its_text() {
     let mut world = with_keys(&[decimal(150, 2), decimal(15, 1)]);
-    world.subscribe(consumer(1), false, 0);
-    let keys = world.shard.queues[&QUEUE].key_statistics();
-    assert_eq!(keys.expect("it has keys").busiest, [("1.5".into(), 1)]);
+    let busiest = world.key_statistics().busiest;
+    assert_eq!(
+        (busiest[0].name.as_deref(), busiest[0].ready),
+        (Some("1.5"), 2)
+    );
 }

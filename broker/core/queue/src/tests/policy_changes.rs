@@ -21,7 +21,7 @@ const BACKLOG_MILLIS: u64 = 600 * STEP_MILLIS;
 type PolicyKey = (&'static str, fn(&mut QueueSettings, u64));
 
 /// The policy keys with an effect. A key that has one only beside another key sets both.
-const KEYS: [PolicyKey; 15] = [
+const KEYS: [PolicyKey; 20] = [
     ("expires", |it, value| {
         it.expires = Some(BACKLOG_MILLIS + value);
     }),
@@ -59,9 +59,30 @@ const KEYS: [PolicyKey; 15] = [
     }),
     ("max-age", |it, value| it.max_age = Some(1 + value * 100)),
     ("ordering-key", |it, _| {
-        it.ordering_key = Some(OrderingKey::ROUTING_KEY);
+        it.ordering_key = Some(KeySource::ROUTING_KEY);
+    }),
+    ("fairness-key", |it, _| {
+        it.fairness_key = Some(KeySource::ROUTING_KEY);
+    }),
+    ("max-unacked", |it, value| {
+        it.limits.max_unacked = Some(1 + value as u32 % 5);
+    }),
+    ("max-delivery-rate", |it, value| {
+        it.limits.max_rate = per_second(value)
+    }),
+    ("max-unacked-per-key", |it, value| {
+        it.fairness_key = Some(KeySource::ROUTING_KEY);
+        it.key_limits.max_unacked = Some(1 + value as u32 % 5);
+    }),
+    ("max-delivery-rate-per-key", |it, value| {
+        it.fairness_key = Some(KeySource::ROUTING_KEY);
+        it.key_limits.max_rate = per_second(value);
     }),
 ];
+
+fn per_second(value: u64) -> Option<Rate> {
+    Rate::parse(&format!("{}/s", 1 + value))
+}
 
 fn set_retry_delay(settings: &mut QueueSettings, value: u64) {
     settings.retry_delay = Some(RetryDelay {
@@ -220,7 +241,12 @@ impl Case {
             policy.max_length = policy.max_length.and(Some(self.backlog.len() as u64));
             policy.max_length_bytes = policy.max_length_bytes.and(Some(bytes));
         }
-        if policy.ordering_key.is_some() || policy.max_length_bytes.is_some() {
+        if policy.fairness_key.is_some() && policy.overflow == Overflow::DropHead {
+            // A key that loses all its messages also loses its turn, which changes the order of tied keys.
+            policy.max_length = None;
+            policy.max_length_bytes = None;
+        }
+        if policy.key_source().is_some() || policy.max_length_bytes.is_some() {
             let priority = match policy.kind {
                 QueueKind::Quorum => QUORUM_PRIORITY,
                 _ => 0,

@@ -104,7 +104,7 @@ fn consumer_gets_messages_while_the_queue_drops_the_loaded_ones() {
     let settings = QueueSettings {
         max_length: Some(1_000),
         // Without an ordering key, the queue would assign these messages.
-        ordering_key: Some(OrderingKey::header("absent")),
+        ordering_key: Some(KeySource::header("absent")),
         ..logged()
     };
     let mut world = cold_with(settings, &numbers(1_000));

@@ -4,7 +4,7 @@ use std::format;
 use std::string::{String, ToString};
 use std::vec::Vec;
 
-use warren_amqp::{ToClient, ToServer, basic, queue};
+use warren_amqp::{Table, TableBuilder, ToClient, ToServer, Value, basic, queue};
 use warren_queue::Event;
 use warren_queue::limits::DELIVERY_CREDIT_MESSAGES;
 
@@ -455,14 +455,14 @@ fn closing_channel_does_not_get_its_messages_again() {
 #[test]
 fn unknown_arguments_are_ignored_and_misplaced_ones_rejected() {
     let table = |name: &str| {
-        warren_amqp::TableBuilder::build(|table| {
+        TableBuilder::build(|table| {
             table.put(name, 1);
         })
     };
     let mut broker = with_queue();
     for (name, tag) in [("x-unknown", "t"), ("x-priority", "u")] {
         let table = table(name);
-        let arguments = warren_amqp::Table::new(&table);
+        let arguments = Table::new(&table);
         let sent_frame = broker.call(
             ME,
             1,
@@ -477,7 +477,7 @@ fn unknown_arguments_are_ignored_and_misplaced_ones_rejected() {
         );
     }
     let table = table("x-stream-offset");
-    let arguments = warren_amqp::Table::new(&table);
+    let arguments = Table::new(&table);
     let sent_frame = broker.call(
         ME,
         1,
@@ -489,4 +489,39 @@ fn unknown_arguments_are_ignored_and_misplaced_ones_rejected() {
     let text = "PRECONDITION_FAILED - invalid arg 'x-stream-offset' for queue 'q' in vhost '/' of queue type \
                 rabbit_classic_queue";
     sent_frame.closes_channel(406, text, basic::Consume::ID);
+}
+
+#[test]
+fn no_ack_consumer_is_told_which_setting_requires_acknowledgements() {
+    let key = Value::from("routing-key");
+    let limit = Value::I32(5);
+    for (name, value, setting) in [
+        ("x-ordering-key", key, "an ordering-key"),
+        ("x-max-unacked", limit, "a max-unacked limit"),
+        (
+            "x-max-unacked-per-key",
+            limit,
+            "a max-unacked-per-key limit",
+        ),
+    ] {
+        let arguments = TableBuilder::build(|table| {
+            table.put("x-fairness-key", key).put(name, value);
+        });
+        let declare = queue::Declare {
+            durable: true,
+            arguments: Table::new(&arguments),
+            ..declare("q")
+        };
+        let mut broker = TestBroker::new();
+        broker.call(ME, 1, ToServer::QueueDeclare(declare));
+        let consume = basic::Consume {
+            no_ack: true,
+            ..consume("q", "t")
+        };
+        let text = format!(
+            "PRECONDITION_FAILED - queue 'q' in vhost '/' has {setting}, which requires acknowledgements: consume with no_ack=false"
+        );
+        let sent_frame = broker.call(ME, 1, ToServer::BasicConsume(consume));
+        sent_frame.closes_channel(406, &text, basic::Consume::ID);
+    }
 }

@@ -13,7 +13,7 @@ use warren_model::value_text::{printable, shown};
 
 use super::super::queue_arguments::{
     ArgumentValue, DEAD_LETTER_EXCHANGE, DEDUPLICATION_HEADER, MAX_AGE, QUEUE_ARGUMENTS,
-    QueueArgument, age_millis, ordering_key,
+    QueueArgument, age_millis, check_keys, key_source, max_unacked, rate,
 };
 use super::super::queue_type::QueueType;
 use super::equivalence::{check_same_value, inequivalent};
@@ -63,6 +63,8 @@ pub(in super::super) fn check(queue: &str, arguments: &[u8]) -> Result<(), Excep
             )));
         }
     }
+    check_keys(arguments, "x-")
+        .map_err(|conflict| invalid(queue, &conflict.name, &format!("\"{}\"", conflict.reason)))?;
     check_stream_layout(arguments)
 }
 
@@ -164,11 +166,19 @@ impl ArgumentValue {
                     Err(error.into())
                 }
             }
-            Self::OrderingKey => {
-                let key = core::str::from_utf8(text(value)?).ok();
-                if key.and_then(ordering_key).is_none() {
-                    return Err("\"expected routing-key or header:NAME\"".into());
+            Self::FairnessKey => key(value),
+            Self::MaxUnacked => match max_unacked(value) {
+                Some(_) => Ok(()),
+                None => Err(format!("\"expected an integer from 1 to {}\"", u32::MAX)),
+            },
+            Self::Rate => match rate(value) {
+                Some(_) => Ok(()),
+                None => {
+                    Err("\"expected a count per s, m, h or d, such as 30/m or 100/15m\"".into())
                 }
+            },
+            Self::OrderingKey => {
+                key(value)?;
                 match lookup(arguments, "x-max-priority").and_then(|value| value.as_integer()) {
                     None | Some(0) => Ok(()),
                     Some(_) => Err("\"cannot be combined with x-max-priority\"".into()),
@@ -222,6 +232,14 @@ fn text<'a>(value: Value<'a>) -> Result<&'a [u8], String> {
     }
 }
 
+fn key(value: Value<'_>) -> Result<(), String> {
+    let source = core::str::from_utf8(text(value)?).ok();
+    match source.and_then(key_source) {
+        Some(_) => Ok(()),
+        None => Err("\"expected routing-key or header:NAME\"".into()),
+    }
+}
+
 fn unacceptable(value: Value<'_>) -> String {
     format!("{{unacceptable_type,{}}}", value.type_name())
 }
@@ -248,6 +266,9 @@ pub(in super::super) fn check_same_arguments(
         match argument.name {
             QueueType::ARGUMENT => check_same_type(queue, received, queue_type)?,
             MAX_AGE => check_same_age(queue, received, current)?,
+            // `60/m` equals `1/s`.
+            _ if matches!(argument.value, ArgumentValue::Rate)
+                && is_same_rate(received, current) => {}
             name => check_same_value(name, queue, received, current, shown)?,
         }
     }
@@ -284,6 +305,13 @@ fn check_same_age(
         return Ok(());
     }
     check_same_value(MAX_AGE, queue, received, current, shown_age)
+}
+
+fn is_same_rate(received: Option<Value<'_>>, current: Option<Value<'_>>) -> bool {
+    match (received.and_then(rate), current.and_then(rate)) {
+        (Some(received), Some(current)) => received.interval_nanos() == current.interval_nanos(),
+        _ => false,
+    }
 }
 
 fn millis(value: Value<'_>) -> Option<u64> {

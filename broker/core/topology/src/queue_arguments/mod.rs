@@ -14,11 +14,12 @@
 //!
 //! The policy key of an argument is its name without `x-`.
 
+mod keys;
 mod page;
 
 use warren_amqp::Value;
 use warren_model::queue_settings::{
-    DeadLettering, Deduplication, OrderingKey, Overflow, QueueKind, QueueSettings, RetryDelay,
+    DeadLettering, Deduplication, KeySource, Overflow, QueueKind, QueueSettings, Rate, RetryDelay,
     RetryType,
 };
 use warren_model::time::interval_millis;
@@ -26,6 +27,7 @@ use warren_model::time::interval_millis;
 use super::queue_type::{QueueType, QueueTypes};
 use crate::limits;
 
+pub(super) use keys::check_keys;
 pub use page::queue_arguments_page;
 
 /// The argument that names the dead-letter exchange.
@@ -105,6 +107,12 @@ pub(super) enum ArgumentValue {
     DeduplicationHeader,
     /// `routing-key` or `header:NAME`. Cannot be combined with `x-max-priority`.
     OrderingKey,
+    /// `routing-key` or `header:NAME`.
+    FairnessKey,
+    /// An integer from 1 to `u32::MAX`.
+    MaxUnacked,
+    /// A count and a period, such as `30/m`.
+    Rate,
 }
 
 /// A key in the definition of a policy.
@@ -135,7 +143,9 @@ pub(super) enum PolicyValue {
     /// A number and a unit of time.
     Age,
     /// `routing-key` or `header:NAME`.
-    OrderingKey,
+    KeySource,
+    /// A count and a period, such as `30/m`.
+    Rate,
 }
 
 /// Which value wins if both a policy and an operator policy set a key.
@@ -145,6 +155,8 @@ pub(super) enum OperatorMerge {
     Smaller,
     /// The smaller number. A negative number means no limit.
     SmallerLimit,
+    /// The lower rate.
+    LowerRate,
     /// The greater number.
     Greater,
     /// The operator policy's value.
@@ -164,6 +176,8 @@ pub(super) enum Precedence {
     Smaller,
     /// The smaller number. A negative number means no limit.
     SmallerLimit,
+    /// The lower rate.
+    LowerRate,
 }
 
 /// Effect of an argument.
@@ -197,6 +211,7 @@ impl Precedence {
             (Self::SmallerLimit, _) => both
                 .filter(|value| value.as_integer().is_some())
                 .min_by_key(|value| number(*value).unwrap_or(u64::MAX)),
+            (Self::LowerRate, _) => lower_rate(both),
         }
     }
 }
@@ -211,6 +226,14 @@ const LEADER_LOCATORS: &[&str] = &[
     "min-masters",
 ];
 const RETRY_TYPES: &[&str] = &["all", "failed", "returned", "disabled"];
+const MAX_UNACKED_POLICY: PolicyKey = policy(
+    PolicyValue::Between(1, u32::MAX as i64),
+    "is not a valid maximum of unacknowledged messages. Must be an integer from 1 to 4294967295",
+);
+const RATE_POLICY: PolicyKey = policy(
+    PolicyValue::Rate,
+    "is not a valid delivery rate. Must be a count per s, m, h or d, such as 30/m or 100/15m",
+);
 
 const fn policy(value: PolicyValue, error: &'static str) -> PolicyKey {
     PolicyKey {
@@ -697,24 +720,94 @@ pub(super) static QUEUE_ARGUMENTS: &[QueueArgument] = &[
         types: QueueTypes::CLASSIC_AND_QUORUM,
         value: ArgumentValue::OrderingKey,
         policy: Some(policy(
-            PolicyValue::OrderingKey,
+            PolicyValue::KeySource,
             "is not a valid ordering key. Must be routing-key or header:NAME",
         )),
         precedence: Precedence::Argument,
         effect: Effect::Setting(|settings, value| {
-            settings.ordering_key = value.as_str().and_then(ordering_key);
+            settings.ordering_key = value.as_str().and_then(key_source);
         }),
         description: "Delivers a message only after all earlier ones with the same key are settled. See [Ordering keys](#ordering-keys).",
     },
+    QueueArgument {
+        name: "x-fairness-key",
+        types: QueueTypes::CLASSIC_AND_QUORUM,
+        value: ArgumentValue::FairnessKey,
+        policy: Some(policy(
+            PolicyValue::KeySource,
+            "is not a valid fairness key. Must be routing-key or header:NAME",
+        )),
+        precedence: Precedence::Argument,
+        effect: Effect::Setting(|settings, value| {
+            settings.fairness_key = value.as_str().and_then(key_source);
+        }),
+        description: "Shares the consumers between keys, so that one key's backlog doesn't hold up the others. See [Fairness and limits](#fairness-and-limits).",
+    },
+    QueueArgument {
+        name: "x-max-unacked",
+        types: QueueTypes::CLASSIC_AND_QUORUM,
+        value: ArgumentValue::MaxUnacked,
+        policy: Some(MAX_UNACKED_POLICY.merged(OperatorMerge::Smaller)),
+        precedence: Precedence::Smaller,
+        effect: Effect::Setting(|settings, value| settings.limits.max_unacked = max_unacked(value)),
+        description: "Maximum number of unacknowledged messages, across all consumers.",
+    },
+    QueueArgument {
+        name: "x-max-delivery-rate",
+        types: QueueTypes::CLASSIC_AND_QUORUM,
+        value: ArgumentValue::Rate,
+        policy: Some(RATE_POLICY.merged(OperatorMerge::LowerRate)),
+        precedence: Precedence::LowerRate,
+        effect: Effect::Setting(|settings, value| settings.limits.max_rate = rate(value)),
+        description: "Maximum rate of deliveries, across all consumers.",
+    },
+    QueueArgument {
+        name: "x-max-unacked-per-key",
+        types: QueueTypes::CLASSIC_AND_QUORUM,
+        value: ArgumentValue::MaxUnacked,
+        policy: Some(MAX_UNACKED_POLICY),
+        precedence: Precedence::Smaller,
+        effect: Effect::Setting(|settings, value| settings.key_limits.max_unacked = max_unacked(value)),
+        description: "Maximum number of unacknowledged messages for each key. Requires a fairness key.",
+    },
+    QueueArgument {
+        name: "x-max-delivery-rate-per-key",
+        types: QueueTypes::CLASSIC_AND_QUORUM,
+        value: ArgumentValue::Rate,
+        policy: Some(RATE_POLICY),
+        precedence: Precedence::LowerRate,
+        effect: Effect::Setting(|settings, value| settings.key_limits.max_rate = rate(value)),
+        description: "Maximum rate of deliveries for each key. Requires a fairness key or an ordering key.",
+    },
 ];
 
-/// Parses an `x-ordering-key` value, returning `None` if it is invalid.
-pub(super) fn ordering_key(text: &str) -> Option<OrderingKey> {
+/// Parses an `x-ordering-key` or `x-fairness-key` value, returning `None` if it is invalid.
+pub(super) fn key_source(text: &str) -> Option<KeySource> {
     if text == "routing-key" {
-        return Some(OrderingKey::ROUTING_KEY);
+        return Some(KeySource::ROUTING_KEY);
     }
     let name = text.strip_prefix("header:")?;
-    (!name.is_empty()).then(|| OrderingKey::header(name))
+    (!name.is_empty()).then(|| KeySource::header(name))
+}
+
+/// Returns the value if it is a valid limit on unacknowledged messages.
+pub(super) fn max_unacked(value: Value<'_>) -> Option<u32> {
+    let limit = u32::try_from(value.as_integer()?).ok()?;
+    (limit > 0).then_some(limit)
+}
+
+/// Returns the value if it is a valid delivery rate.
+pub(super) fn rate(value: Value<'_>) -> Option<Rate> {
+    Rate::parse(value.as_str()?)
+}
+
+/// Returns the value with the lowest delivery rate, skipping values that aren't rates.
+pub(super) fn lower_rate<'v>(values: impl IntoIterator<Item = Value<'v>>) -> Option<Value<'v>> {
+    values
+        .into_iter()
+        .filter_map(|value| Some((value, rate(value)?.per_second())))
+        .min_by(|(_, one), (_, other)| one.total_cmp(other))
+        .map(|(value, _)| value)
 }
 
 /// Returns the value if it is a non-negative integer.

@@ -10,7 +10,7 @@ use super::{ArgumentValue, Effect, Precedence, QUEUE_ARGUMENTS, QueueArgument};
 const HEAD: &str = "\
 # Queue arguments
 
-Queue arguments control TTLs, length limits, dead-lettering, retries and ordering. Set them in `queue.declare`, or use the matching policy key to apply them to every queue that matches a pattern. We recommend policies where possible, because you can change them on a live queue.
+Queue arguments control TTLs, length limits, dead-lettering, retries, ordering, fairness and rate limits. Set them in `queue.declare`, or use the matching policy key to apply them to every queue that matches a pattern. We recommend policies where possible, because you can change them on a live queue.
 
 Warren accepts the same values as RabbitMQ 4.3. Arguments that aren't listed here are stored and shown in the management API, but have no effect.
 
@@ -26,6 +26,8 @@ A new or changed policy takes effect immediately, including on messages already 
 | `message-ttl` | None. Messages keep the TTL that applied when they arrived. | The same. |
 | `max-length` or `max-length-bytes`, with `reject-publish` or `reject-publish-dlx` | None. The queue rejects publishes until it is below the limit. | Classic queues drop their oldest messages. |
 | `max-length-bytes`, with `drop-head` and priorities | Messages are dropped, lowest priority first, until the rest fit. | Drops [different messages](rabbitmq-compatibility.md). |
+| `ordering-key` or `fairness-key` | The backlog is indexed in the background, oldest first. Deliveries pause until the messages that consumers hold are indexed, then choose among those indexed so far. | Not supported. |
+| `max-unacked` or `max-unacked-per-key` | None. Consumers keep their messages, and deliveries resume once they hold fewer than the limit. | Not supported. |
 | `ordering-key`, with priorities | Existing messages keep their priorities, which override key order. | Not supported. |
 ";
 
@@ -35,13 +37,24 @@ const ORDERING: &str = "
 These rules apply to queues with `x-ordering-key` or the `ordering-key` policy key. For setup, see [Process messages in order](../guides/ordering.md).
 
 - Keys are compared as text, so the string `1`, the integer 1 and the float 1.0 are the same key. The strings `1` and `01` are different keys. Send IDs above 2⁵³ as strings or integers, not floats.
-- A requeued message stays first in line for its key, and blocks the key during a retry delay. A restart or failover ends the delay.
+- A requeued message stays first in line for its key, and blocks the key during a retry delay.
 - A dead-lettered message blocks its key until it reaches the dead-letter queue or is dropped.
-- A message that is waiting for its key expires only when it reaches the front.
 - Priorities on new messages are ignored, and `basic.consume` with `no_ack` fails with 406.
-- `basic.get` examines up to 2,000 messages per call, and returns nothing if all of their keys are busy.
-- The number of busy keys is [limited by memory](limits.md), including keys in a retry delay. At the limit, deliveries wait for a key to become free, while TTLs and length limits still apply.
-- Setting or changing the key by policy pauses deliveries until all unacknowledged and delayed messages are settled or ready again. Removing it releases waiting messages immediately, unordered.
+- Removing the key by policy releases waiting messages immediately, unordered.
+";
+
+const FAIRNESS: &str = "
+## Fairness and limits
+
+With a fairness key, the next message comes from the key with the fewest unacknowledged messages, and ties take turns. Priority still comes first, and each key's messages are delivered in order. Keys are compared like [ordering keys](#ordering-keys), and messages without the key share one default key.
+
+- Limits apply across all consumers and to `basic.get`. A key that is at its limit doesn't hold up other keys.
+- Prefetched messages count as unacknowledged. A queue with `x-max-unacked` or `x-max-unacked-per-key` refuses `no_ack` consumers with 406, and cancels existing ones when a policy adds the limit.
+- A rate spaces deliveries evenly: `30/m` means one every two seconds, with no burst after an idle period. Redeliveries count. After a restart, a failover or a change of the rate, one message may go out early.
+- Set a per-key limit together with its key. If an argument already sets the key, repeat it in the policy.
+- A queue has one key, so declaring different fairness and ordering keys fails. If one comes from an argument and the other from a policy, the ordering key is used for both.
+- A queue [indexes a limited number of keys](limits.md) at a time. Once the index is full, later messages wait until a key has no messages left.
+- Operator policies accept `max-unacked` and `max-delivery-rate`, and the stricter value wins.
 ";
 
 const WITHOUT_EFFECT: &str = "
@@ -77,6 +90,7 @@ pub fn queue_arguments_page() -> String {
     }
     page.push_str(BACKLOG);
     page.push_str(ORDERING);
+    page.push_str(FAIRNESS);
     page.push_str(WITHOUT_EFFECT);
     page.push_str("| Argument | Queue types | Value | Reason |\n");
     page.push_str("| --- | --- | --- | --- |\n");
@@ -119,6 +133,11 @@ impl ArgumentValue {
                 "integer from 1 to {}",
                 warren_model::limits::DEDUPLICATION_KEYS
             ),
+            Self::FairnessKey => "`routing-key` or `header:NAME`".to_string(),
+            Self::MaxUnacked => format!("integer from 1 to {}", u32::MAX),
+            Self::Rate => {
+                "a count per `s`, `m`, `h` or `d`, such as `30/m` or `100/15m`".to_string()
+            }
             Self::OrderingKey => {
                 "`routing-key` or `header:NAME`; excludes `x-max-priority`".to_string()
             }
@@ -138,6 +157,7 @@ impl Precedence {
             }
             Self::Smaller => "the smaller value",
             Self::SmallerLimit => "the smaller limit",
+            Self::LowerRate => "the lower rate",
         }
     }
 }

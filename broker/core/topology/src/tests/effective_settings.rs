@@ -2,8 +2,8 @@
 
 use warren_amqp::Value;
 use warren_model::queue_settings::{
-    DeadLettering, Deduplication, OrderingKey, Overflow, QueueKind, QueueSettings, RetryDelay,
-    RetryType,
+    DeadLettering, Deduplication, KeySource, Limits, Overflow, QueueKind, QueueSettings, Rate,
+    RetryDelay, RetryType,
 };
 
 use super::*;
@@ -360,9 +360,44 @@ fn policy_sets_the_ordering_key_unless_the_declaration_has_one() {
     let argument = |table: &mut TableBuilder<'_>| _ = table.put("x-ordering-key", "routing-key");
     for queue_type in ["classic", "quorum"] {
         let (settings, _) = settings_with_policy(queue_type, |_| {}, policy);
-        assert_eq!(settings.ordering_key, Some(OrderingKey::header("customer")));
+        assert_eq!(settings.ordering_key, Some(KeySource::header("customer")));
         let (settings, _) = settings_with_policy(queue_type, argument, policy);
-        assert_eq!(settings.ordering_key, Some(OrderingKey::ROUTING_KEY));
+        assert_eq!(settings.ordering_key, Some(KeySource::ROUTING_KEY));
+    }
+}
+
+#[test]
+fn stricter_delivery_limits_of_argument_and_policy_apply() {
+    let arguments = |table: &mut TableBuilder<'_>| {
+        table
+            .put("x-fairness-key", "header:tenant")
+            .put("x-max-unacked", 10)
+            .put("x-max-delivery-rate", "2/s")
+            .put("x-max-unacked-per-key", 3)
+            .put("x-max-delivery-rate-per-key", "9/h");
+    };
+    let policy = |table: &mut TableBuilder<'_>| {
+        table
+            .put("fairness-key", "routing-key")
+            .put("max-unacked", 20)
+            .put("max-delivery-rate", "90/m")
+            .put("max-unacked-per-key", 2)
+            .put("max-delivery-rate-per-key", "1/m");
+    };
+    let limits = |max_unacked, rate| Limits {
+        max_unacked: Some(max_unacked),
+        max_rate: Rate::parse(rate),
+    };
+    for queue_type in ["classic", "quorum"] {
+        let (settings, _) = settings_with_policy(queue_type, arguments, policy);
+        assert_eq!(settings.fairness_key, Some(KeySource::header("tenant")));
+        assert_eq!(settings.limits, limits(10, "90/m"));
+        assert_eq!(settings.key_limits, limits(2, "9/h"));
+
+        let (settings, _) = settings_with_policy(queue_type, |_| {}, policy);
+        assert_eq!(settings.fairness_key, Some(KeySource::ROUTING_KEY));
+        assert_eq!(settings.limits, limits(20, "90/m"));
+        assert_eq!(settings.key_limits, limits(2, "1/m"));
     }
 }
 

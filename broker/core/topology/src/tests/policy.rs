@@ -186,6 +186,8 @@ fn operator_policies_are_merged_key_by_key() {
         ("message-ttl", 5, 9, 5),
         ("message-ttl", 9, 5, 5),
         ("max-length", 9, 5, 5),
+        ("max-unacked", 9, 5, 5),
+        ("max-unacked", 5, 9, 5),
         ("delivery-limit", 5, 9, 5),
         ("delivery-limit", -1, 5, 5),
         ("delivery-limit", 5, -1, 5),
@@ -215,6 +217,22 @@ fn operator_policies_are_merged_key_by_key() {
         (found.get("overflow"), found.get("expires")),
         (Some(text("drop-head")), Some(number(4)))
     );
+}
+
+#[test]
+fn lower_rate_of_policy_and_operator_policy_applies() {
+    for (user, operator) in [("2/s", "90/m"), ("90/m", "2/s")] {
+        let mut fixture = fixture();
+        fixture.put_policy("u", |policy| {
+            policy.definition = defined(&[("max-delivery-rate", text(user))]);
+        });
+        fixture.put_policy("o", |policy| {
+            policy.definition = defined(&[("max-delivery-rate", text(operator))]);
+            policy.operator = true;
+        });
+        let found = effective(&fixture, "quorum");
+        assert_eq!(found.get("max-delivery-rate"), Some(text("90/m")));
+    }
 }
 
 #[test]
@@ -250,6 +268,26 @@ fn definitions_are_checked() {
         false,
         &[("ordering-key", text("header:"))],
         "'header:' is not a valid ordering key. Must be routing-key or header:NAME",
+    );
+    refused(
+        false,
+        &[("fairness-key", text("tenant"))],
+        "'tenant' is not a valid fairness key. Must be routing-key or header:NAME",
+    );
+    refused(
+        false,
+        &[("max-unacked", number(0))],
+        "0 is not a valid maximum of unacknowledged messages. Must be an integer from 1 to 4294967295",
+    );
+    refused(
+        false,
+        &[("max-delivery-rate", number(30))],
+        "30 is not a valid delivery rate. Must be a count per s, m, h or d, such as 30/m or 100/15m",
+    );
+    refused(
+        false,
+        &[("max-unacked-per-key", number(2))],
+        "max-unacked-per-key requires fairness-key: add it, or use max-unacked to limit the whole queue",
     );
     refused(
         false,

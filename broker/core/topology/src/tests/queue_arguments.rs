@@ -550,6 +550,103 @@ fn ages_are_compared_by_duration() {
 }
 
 #[test]
+fn rates_are_compared_by_value() {
+    let rate = |rate: &'static str| {
+        move |table: &mut TableBuilder<'_>| _ = table.put("x-max-delivery-rate", rate)
+    };
+    assert_eq!(difference("classic", rate("1/s"), rate("60/m")), "none");
+    assert_eq!(
+        difference("quorum", rate("1/s"), rate("30/m")),
+        "'x-max-delivery-rate': received '30/m' but current is '1/s'"
+    );
+    assert_eq!(
+        difference("quorum", rate("1/s"), |_| {}),
+        "'x-max-delivery-rate': received none but current is the value '1/s' of type 'longstr'"
+    );
+}
+
+#[test]
+fn fairness_key_and_delivery_limits_are_validated() {
+    accepted(
+        "x-fairness-key",
+        QUEUES,
+        &["routing-key", "header:tenant"].map(Value::from),
+    );
+    accepted(
+        "x-max-unacked",
+        QUEUES,
+        &[Value::I8(1), Value::U32(u32::MAX)],
+    );
+    accepted(
+        "x-max-delivery-rate",
+        QUEUES,
+        &["90/s", "100/15m"].map(Value::from),
+    );
+
+    let reason = ": \"expected routing-key or header:NAME\"";
+    refused("x-fairness-key", QUEUES, Value::from("tenant"), reason);
+    let reason = ": \"expected an integer from 1 to 4294967295\"";
+    for value in [
+        Value::I8(0),
+        Value::I8(-1),
+        Value::I64(1 << 32),
+        Value::from("5"),
+    ] {
+        refused("x-max-unacked", QUEUES, value, reason);
+        refused("x-max-unacked-per-key", QUEUES, value, reason);
+    }
+    let reason = ": \"expected a count per s, m, h or d, such as 30/m or 100/15m\"";
+    for value in [Value::I8(30), Value::from("0/s"), Value::from("30/min")] {
+        refused("x-max-delivery-rate", QUEUES, value, reason);
+        refused("x-max-delivery-rate-per-key", QUEUES, value, reason);
+    }
+}
+
+#[test]
+fn keys_and_limits_that_cannot_work_together_are_refused() {
+    let fairness = ("x-fairness-key", Value::from("header:tenant"));
+    let ordering = ("x-ordering-key", Value::from("header:tenant"));
+    let other_ordering = ("x-ordering-key", Value::from("routing-key"));
+    let unacked = ("x-max-unacked-per-key", Value::I8(2));
+    let rate = ("x-max-delivery-rate-per-key", Value::from("30/m"));
+    let priorities = ("x-max-priority", Value::I8(5));
+    let declare = |arguments: &[(&str, Value<'_>)]| {
+        declare_typed("q", "classic", |table| {
+            for (name, value) in arguments {
+                table.put(name, *value);
+            }
+        })
+    };
+
+    Fixture::new().execute(declare(&[fairness, unacked, rate, priorities]));
+    Fixture::new().execute(declare(&[ordering, rate]));
+    Fixture::new().execute(declare(&[ordering, fairness]));
+
+    // The error is about the first argument.
+    let refused = |arguments: &[(&str, Value<'_>)], reason: &str| {
+        let (name, _) = arguments[0];
+        let text = format!("invalid arg '{name}' for queue 'q' in vhost '/': \"{reason}\"");
+        Fixture::new().refused(declare(arguments), 406, &text);
+    };
+    refused(
+        &[unacked],
+        "requires x-fairness-key: add it, or use x-max-unacked to limit the whole queue",
+    );
+    refused(
+        &[rate],
+        "requires x-fairness-key or x-ordering-key: add one, or use x-max-delivery-rate to limit the whole queue",
+    );
+    refused(
+        &[unacked, fairness, ordering],
+        "cannot be combined with x-ordering-key, which always allows one message per key: remove one of them",
+    );
+    refused(
+        &[fairness, other_ordering],
+        "must equal x-ordering-key, because a queue has only one key: remove one of them",
+    );
+}
+
+#[test]
 fn only_arguments_of_the_queue_type_are_compared() {
     assert_eq!(
         difference("classic", |_| {}, |table| _ = table.put("x-max-age", "1D")),

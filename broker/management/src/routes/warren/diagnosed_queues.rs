@@ -291,6 +291,7 @@ fn answer(request: &ApiRequest, selected: SelectedQueues, reports: &[QueueReport
     let rates = request.handles.statistics.rates();
     let items = records.iter().filter_map(|record| {
         let mut object = queues::to_json(request, request.topology.vhost(&record.vhost)?, record);
+        statistics_json::put_limits(&mut object, &request.topology.settings(record));
         // A new queue may not exist on its shard yet.
         let report = reports.iter().find(|report| report.record.id == record.id);
         let facts = match report {

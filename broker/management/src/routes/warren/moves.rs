@@ -8,12 +8,14 @@ use warren_contract::messages::{MoveRequest, Moved, Outcome};
 use warren_contract::queues::{DropRules, ReplaceRequest, Replaced};
 use warren_json::arguments;
 use warren_model::ConnectionId;
+use warren_model::queue_settings::Limits;
 use warren_queue::{DeadLettering, QueueKind, QueueSettings, QueueStatistics};
 use warren_topology::{Action, QueueDeclaration, QueueRecord, Request, Topology};
 use warren_transfer::capacity::{Capacity, DropRule, Full};
 use warren_transfer::message::{Changes, Message};
 
 use super::mover::{move_first, statistics_of, uninterrupted};
+use super::peek::readable_queue;
 use super::selected_messages::{Wanted, move_selected};
 use crate::request::ApiRequest;
 use crate::response::{ApiError, ApiResponse, ApiResult};
@@ -192,18 +194,48 @@ async fn move_messages(request: ApiRequest) -> ApiResult {
         removes_user_id: !request.caller.is_administrator(),
         ..Changes::default()
     };
+    let route = |_: &warren_model::Message, copy: &mut Message| {
+        changes.apply(copy)?;
+        Ok(destination.clone())
+    };
     let (moved, outcome) = match wanted {
+        Wanted::Ids(_) => move_selected(&request, wanted, route).await?,
+        Wanted::First(_) if bypasses_limits(&request, queue).await? => {
+            let (moved, outcome) = move_selected(&request, wanted, route).await?;
+            // The client knows no IDs, so a message that can't be moved is reported once nothing else is left.
+            if let (0, Some(skipped)) = (moved, outcome.skipped.first()) {
+                return Err(ApiError::bad_request(&*skipped.reason));
+            }
+            (moved, Outcome::default())
+        }
         Wanted::First(count) => {
             let moved = move_first(&request, count, &destination, &changes).await?;
             (moved as u64, Outcome::default())
         }
-        ids @ Wanted::Ids(_) => {
-            let route = |_: &warren_model::Message, copy: &mut Message| {
-                changes.apply(copy)?;
-                Ok(destination.clone())
-            };
-            move_selected(&request, ids, route).await?
-        }
     };
     Ok(ApiResponse::Json(json!(Moved { moved, outcome })))
+}
+
+/// Returns whether a move should read the queue's messages in place, because fetching them would be subject to its limits.
+///
+/// # Errors
+/// The queue has limits and consumers. They would compete with a move that fetches, and could duplicate one that reads in place.
+async fn bypasses_limits(request: &ApiRequest, queue: &QueueRecord) -> Result<bool, ApiError> {
+    let settings = request.topology.settings(queue);
+    let has_limits = settings.limits != Limits::NONE || settings.key_limits != Limits::NONE;
+    if !has_limits || request.topology.is_paused(queue.id) {
+        return Ok(false);
+    }
+    readable_queue(request)?;
+    let statistics = statistics_of(&request.handles, &request.topology, queue).await;
+    let statistics = statistics.ok_or_else(ApiError::not_found)?;
+    if statistics.consumer_count > 0 {
+        return Err(ApiError::bad_request(format!(
+            "queue '{}' has consumers, and a move would compete with them for its max-unacked or max-delivery-rate limit; \
+             stop the consumers first",
+            queue.name
+        )));
+    }
+    // Reading in place would let messages overtake an unacknowledged or delayed one with the same ordering key.
+    Ok(settings.ordering_key.is_none() || statistics.messages.total() == statistics.messages.ready)
 }

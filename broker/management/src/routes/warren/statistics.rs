@@ -17,7 +17,7 @@ use warren_contract::statistics::{Line, PATH, Peer, QueueSnapshot, Statistics};
 use warren_engine::statistics::QueueReport;
 use warren_model::ShardId;
 use warren_net::client_id::ClientId;
-use warren_queue::{QueueFilter, QueueKind, QueueSettings};
+use warren_queue::{LimitedBy, QueueFilter, QueueKind, QueueSettings};
 use warren_topology::{QueueNames, QueueSelector, Topology};
 
 use crate::handles::ApiHandles;
@@ -327,10 +327,16 @@ impl StatisticsWriter {
             oldest_redeliveries: statistics.redeliveries.map_or(0, |it| it.count.into()),
             completed: counters.completed(),
             unacked_message_ms: statistics.unacked_message_ms,
-            parallel: statistics
-                .keys
-                .as_ref()
-                .map(|keys| statistics.messages.ready + statistics.messages.unacked - keys.behind),
+            parallel: statistics.max_parallel,
+            parallel_is_limit: statistics.max_parallel.is_some_and(|parallel| {
+                settings.ordering_key.is_none()
+                    || settings.limits.max_unacked.map(u64::from) == Some(parallel)
+            }),
+            max_per_second: statistics.max_per_second,
+            rate_limited: matches!(
+                statistics.limited_by,
+                Some(LimitedBy::MaxDeliveryRate | LimitedBy::MaxDeliveryRatePerKey)
+            ),
             single_active_consumer: settings.single_active_consumer,
             stream: settings.kind == QueueKind::Stream,
             paused: settings.paused,

@@ -25,6 +25,11 @@ export const QUEUE_KEYS = [
     'How long the queue can go unused before it is deleted along with its messages, in milliseconds.',
   ],
   ['delivery-limit', 'Number', 'Failed deliveries after which a quorum queue drops or dead-letters a message.'],
+  ['fairness-key', 'String', 'Shares the consumers between keys: routing-key, or header:NAME.'],
+  ['max-unacked', 'Number', 'Maximum number of unacknowledged messages, across all consumers.'],
+  ['max-delivery-rate', 'String', 'Maximum delivery rate across all consumers, such as 90/s or 30/m.'],
+  ['max-unacked-per-key', 'Number', 'Maximum number of unacknowledged messages for each fairness key.'],
+  ['max-delivery-rate-per-key', 'String', 'Maximum delivery rate for each key, such as 90/s or 30/m.'],
   ['max-age', 'String', 'Age at which a stream deletes messages, such as 7D or 12h.'],
 ];
 

@@ -29,9 +29,7 @@ use warren_topology::Topology;
 
 use crate::connections::Connections;
 use crate::consensus::Consensus;
-use crate::limits::{
-    KEY_MEMORY_SHARE, LONGEST_SLEEP, PAGING_WAIT, SETTLE_DELAY, SHARD_BATCHES_AT_ONCE, SHARDS,
-};
+use crate::limits::{LONGEST_SLEEP, PAGING_WAIT, SETTLE_DELAY, SHARD_BATCHES_AT_ONCE};
 use crate::mailbox::inbox::{Inbox, ShardMessage};
 use crate::mailbox::metadata::{Deletions, MetadataHandle};
 use crate::mailbox::signal::{
@@ -286,10 +284,6 @@ impl ShardTask {
     fn tick(&mut self, output: &mut ShardOutput) {
         let output_memory = &self.connections.output_memory;
         self.shard.set_delivery_room(output_memory.room());
-        // The memory limit changes when the pod is resized.
-        let memory_limit = self.alarms.memory().limit;
-        self.shard
-            .set_key_memory(memory_limit / KEY_MEMORY_SHARE / u64::from(SHARDS.get()));
         let alarms = *self.alarm_set.borrow();
         self.shard.set_memory_alarm(alarms.memory().is_some());
         // In this order, a stall between the two readings can't be in the clock but missing from the downtime.

@@ -344,6 +344,37 @@ fn more_pods_than_ordering_keys_are_of_no_use() {
 }
 
 #[test]
+fn max_unacked_caps_the_pods_only_if_it_holds_messages_back() {
+    let rule = rule(Goal::DepthPerReplica(1));
+    let queue = |ready: u64| Statistics {
+        parallel: Some(ready.min(8)),
+        parallel_is_limit: true,
+        ..statistics(T0, ready, 0)
+    };
+    assert_eq!(
+        desired_for(&rule, queue(500), 0),
+        is(8, Reason::QueueLimits)
+    );
+    assert_eq!(desired_for(&rule, queue(5), 0), is(5, Reason::Depth));
+}
+
+#[test]
+fn rate_limit_caps_the_pods_but_leaves_one() {
+    for goal in [Goal::DepthPerReplica(1), Goal::DrainWithin(10_000)] {
+        for (max_per_second, pods) in [(80.0, 10), (0.001, 1)] {
+            let queue = Statistics {
+                max_per_second: Some(max_per_second),
+                ..statistics(T0, 50_000, 0)
+            };
+            assert_eq!(
+                desired_for(&rule(goal), queue, 0),
+                is(pods, Reason::QueueLimits)
+            );
+        }
+    }
+}
+
+#[test]
 fn without_statistics_pods_stay_and_the_least_number_is_kept() {
     let rule = ScalingRule {
         min_replicas: 1,

@@ -45,7 +45,9 @@ const OPERATOR_POLICY = {
   field: 'operator_policy',
   needs: 'administrator',
   targets: [...QUEUE_TARGETS, 'all'],
-  keys: QUEUE_KEYS.filter(([, type]) => type === 'Number'),
+  keys: QUEUE_KEYS.filter(
+    ([name, type]) => name === 'max-delivery-rate' || (type === 'Number' && !name.endsWith('-per-key')),
+  ),
 };
 
 /** How many matching queues or exchanges to check for an existing policy. This is the API's maximum page size. */

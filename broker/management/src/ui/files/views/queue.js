@@ -6,8 +6,8 @@ import { historySection } from '../chart.js';
 import { findDeadLetterRisk } from '../dead_letter_route.js';
 import { loadOwners, ownerNote } from '../declared.js';
 import { element } from '../elements.js';
-import { bytes, count, duration, rate } from '../format.js';
-import { diagnosis, heading, hint, pairs, qualified, section, tiles } from '../layout.js';
+import { bytes, count, counted, duration, rate } from '../format.js';
+import { diagnosis, heading, hint, pairs, qualified, section, table, tiles, valueText } from '../layout.js';
 import { inboundSection, loadInbound } from './bindings.js';
 import { consumerSection } from './clients.js';
 import { loadMessages, messageSection } from './messages.js';
@@ -60,6 +60,7 @@ export const queue = {
     ];
     const activity = [
       statistics(details),
+      busiestKeys(details),
       charts(
         history,
         scaled.filter((consumer) => consumer.queue === end.name),
@@ -102,6 +103,24 @@ function statistics(details) {
   ]);
 }
 
+function busiestKeys({ keys, limits }) {
+  if (!keys?.busiest.length) return null;
+  const limit = (name) => (limits?.[name] === undefined ? name : `${name}: ${limits[name]}`);
+  return section(
+    'Busiest keys',
+    table(
+      ['Key', 'Limited by', '#Ready', '#Unacknowledged'],
+      keys.busiest.map(({ key, ready, unacked, limited_by: limitedBy }) => [
+        key === null ? element('i', { class: 'hint' }, 'no key') : valueText(key),
+        limitedBy ? limit(limitedBy) : '–',
+        count(ready),
+        count(unacked),
+      ]),
+    ),
+    keys.count > keys.busiest.length && hint(`${counted(keys.count, 'key')} have messages.`),
+  );
+}
+
 /** Lists arguments and policy values separately, because which one takes precedence depends on the key. */
 function settings(details) {
   return section(
@@ -112,6 +131,7 @@ function settings(details) {
       Durable: details.durable,
       'Auto-delete': details.auto_delete,
       Exclusive: details.exclusive,
+      Limits: argumentList(details.limits),
       Arguments: argumentList(details.arguments),
       Policy: details.policy,
       'Operator policy': details.operator_policy,

@@ -6,7 +6,7 @@ import { numberField, objectField, selectField } from '../fields.js';
 import { counted } from '../format.js';
 import { actionBar, button, dangerButton, open } from '../layout.js';
 import { END_OF_BINDING } from './bindings.js';
-import { risksOfLoss } from './message_actions.js';
+import { replayFirst, risksOfLoss } from './message_actions.js';
 import { publish } from './publish.js';
 
 /** Number of messages to move or remove per request. */
@@ -29,16 +29,19 @@ export function queueActions(queue, { user, query }) {
   const isPaused = queue.state === 'paused';
   const mayPause = user.has('policymaker');
   const mayRemove = queue.type !== 'stream' && !isPaused && !isFiltered;
+  // Discarding from the head fetches messages, so limits would stop it. Selected messages can still be discarded.
+  const hasLimits = Object.keys(queue.limits ?? {}).length > 0;
   return actionBar(
     [
-      hasDeadLetters && button('Replay all', opens(replay, queue.messages_ready), { class: 'primary' }),
+      hasDeadLetters && button('Replay all', opens(replayFirst, queue.messages_ready), { class: 'primary' }),
       mayPause && isPaused && button('Resume', opens(resume), { class: 'primary' }),
       publishButton,
     ],
     [
-      hasDeadLetters && button('Replay first', opens(replay, 1)),
+      hasDeadLetters && button('Replay first', opens(replayFirst, 1)),
       mayPause && !isPaused && button('Pause deliveries', opens(pause)),
-      mayRemove && [button('Move messages', opens(move)), dangerButton('Discard messages', opens(discard))],
+      mayRemove && button('Move messages', opens(move)),
+      mayRemove && !hasLimits && dangerButton('Discard messages', opens(discard)),
       purgeButton,
       dangerButton('Delete queue', opens(remove)),
     ],
@@ -66,23 +69,6 @@ async function inBatches(total, verb, progress, request) {
     throw new PartialFailure(`${amount} ${verb} before an error: ${explain(error)}`);
   }
   return `${isStopped && done < total ? 'Stopped early. ' : ''}${counted(done, 'message')} ${verb}.`;
-}
-
-function replay({ name, target }, preset) {
-  return {
-    title: `Replay dead letters from ${name}?`,
-    consequence:
-      'Messages at the head of this queue are returned to their original queues, in order. They may expire again there, or be lost when a temporary queue is deleted.',
-    fields: numberField('Messages', 'total', { min: 1, required: true, value: preset }),
-    action: 'Replay',
-    run: ({ total }, _, progress) =>
-      inBatches(
-        Number(total),
-        'replayed',
-        progress,
-        async (count) => (await send('POST', `warren/${target}/replay`, { count })).replayed,
-      ),
-  };
 }
 
 function move({ vhost, name, target, messages_ready: ready }) {

@@ -1,4 +1,4 @@
-// Badges for the settings that make messages leave a queue: TTLs, limits and dead-lettering.
+// Badges for the settings that decide when messages leave a queue: TTLs, limits, keys and dead-lettering.
 
 import { element } from '../elements.js';
 import { bytes, count, counted } from '../format.js';
@@ -32,7 +32,34 @@ function classicAndQuorumBadges(queue) {
       `Expires ${period(unused)}`,
       `The queue is deleted once it has been unused for ${period(unused)}.`,
     ]),
+    keyBadge(queue),
+    ...limitBadges(queue.limits ?? {}),
   ];
+}
+
+/** A queue has one key. If it has an ordering key, that is also its fairness key. */
+function keyBadge(queue) {
+  const source = (key) => (argument(queue, key) ?? policy(queue, key))?.toString().replace(/^header:/, '');
+  return (
+    badge(source('ordering-key'), (key) => [`Ordered by ${key}`, `Delivers one message at a time for each ${key}.`]) ??
+    badge(source('fairness-key'), (key) => [`Fair by ${key}`, `Consumers are shared evenly by ${key}.`])
+  );
+}
+
+function limitBadges(limits) {
+  return [
+    ['', '', 'across all consumers'],
+    ['-per-key', ' per key', 'for each key'],
+  ].flatMap(([suffix, label, scope]) => [
+    badge(limits[`max-unacked${suffix}`], (limit) => [
+      `Max ${count(limit)} unacked${label}`,
+      `At most ${counted(limit, 'unacknowledged message')} ${scope}.`,
+    ]),
+    badge(limits[`max-delivery-rate${suffix}`], (limit) => [
+      `Max ${limit}${label}`,
+      `Deliveries are limited to ${limit} ${scope}.`,
+    ]),
+  ]);
 }
 
 function streamBadges(queue) {

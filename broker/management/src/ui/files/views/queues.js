@@ -30,6 +30,7 @@ const COLUMNS = [
   'policy',
   'arguments',
   'effective_policy_definition',
+  'limits',
   'oldest_message_age_seconds',
   'diagnosis',
   'declared',

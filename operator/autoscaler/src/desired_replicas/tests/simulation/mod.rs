@@ -1,11 +1,13 @@
 //! Simulation of a queue, its publishers and its pods. Pods need time to start, and the broker can
 //! stop sending statistics.
 
+mod limits;
 mod replay;
 
 use proptest::prelude::*;
 
 use super::*;
+use limits::Limits;
 
 /// A queue with its consumers, and the rules that scale them.
 struct World {
@@ -23,33 +25,46 @@ struct World {
     /// Messages per second that all pods together can complete.
     downstream: f64,
     prefetch: u64,
+    /// Messages that a pod works on at once.
+    processes: u64,
+    limits: Option<Limits>,
     ready: u64,
     published: f64,
     completed: u64,
     unacked_message_ms: f64,
     is_silent: bool,
     patches: Vec<u32>,
+    /// Reason for the last decision.
+    reason: Reason,
     /// Largest number of pods that would have completed all messages in time.
     ideal: u32,
 }
 
-/// A consumer that works on one message at a time.
+/// A consumer.
 #[derive(Clone, Default)]
 struct Pod {
     ready_at: u64,
     unacked: u64,
     /// Time at which the current message is completed.
     done_at: f64,
+    /// Time of the last delivery from a queue with limits.
+    delivered_at: f64,
     is_drained: bool,
 }
 
 impl Pod {
-    /// Completes messages until `now` and takes the next ones. Returns the number of completed
+    /// Completes messages from `since` until `now` and takes the next ones. Returns the number of completed
     /// messages and the total time of work.
-    fn work(&mut self, ready: &mut u64, job_ms: f64, now: f64) -> (u64, f64) {
+    fn work(
+        &mut self,
+        ready: &mut u64,
+        job_ms: f64,
+        processes: u64,
+        mut since: f64,
+        now: f64,
+    ) -> (u64, f64) {
         let mut done = 0;
         let mut held_ms = 0.0;
-        let mut since = now - STEP_MS as f64;
         while self.unacked > 0 && self.done_at <= now {
             held_ms += self.unacked as f64 * (self.done_at - since);
             since = self.done_at;
@@ -57,7 +72,7 @@ impl Pod {
             let takes = u64::from(*ready > 0 && !self.is_drained);
             self.unacked = self.unacked - 1 + takes;
             *ready -= takes;
-            self.done_at += job_ms;
+            self.done_at += job_ms / self.unacked.clamp(1, processes) as f64;
         }
         (done, held_ms + self.unacked as f64 * (now - since))
     }
@@ -79,12 +94,15 @@ impl World {
             job_ms: 1_000.0 / rate,
             downstream: f64::INFINITY,
             prefetch: 1,
+            processes: 1,
+            limits: None,
             ready: 0,
             published: 0.0,
             completed: 0,
             unacked_message_ms: 0.0,
             is_silent: false,
             patches: Vec::new(),
+            reason: Reason::Idle,
             ideal: 0,
         }
     }
@@ -111,34 +129,46 @@ impl World {
     fn step(&mut self, arrivals: f64) {
         self.now_ms += STEP_MS;
         self.publish(arrivals * STEP_MS as f64 / 1_000.0);
-        self.work();
+        if self.limits.is_some() {
+            self.work_within_limits();
+        } else {
+            self.work();
+        }
         if let Goal::DrainWithin(within_ms) = self.rule.goal {
             let rate = arrivals + self.depth() as f64 * 1_000.0 / within_ms as f64;
             self.ideal = self.ideal.max(ceil(rate * self.job_ms / 1_000.0));
         }
         if !self.is_silent {
-            let statistics = self.statistics();
+            let mut statistics = self.statistics();
+            self.report_limits(&mut statistics);
             self.demand
                 .record(Some(statistics), &self.rule, self.now_ms);
         }
         let wanted = self
             .demand
             .desired_replicas(&self.rule, self.replicas, self.now_ms);
+        self.reason = wanted.reason;
         self.scale(wanted.replicas);
     }
 
-    /// Lets all pods complete their messages and take new ones.
-    fn work(&mut self) {
-        let now = self.now_ms as f64;
+    /// Time for a message, including the wait for a saturated downstream.
+    fn slowed_job_ms(&self) -> f64 {
         let busy = self
             .others
             .iter()
             .chain(&self.pods)
             .filter(|pod| pod.unacked > 0)
             .count() as f64;
-        let job_ms = self.job_ms.max(busy * 1_000.0 / self.downstream);
+        self.job_ms.max(busy * 1_000.0 / self.downstream)
+    }
+
+    /// Lets all pods complete their messages and take new ones.
+    fn work(&mut self) {
+        let now = self.now_ms as f64;
+        let since = now - STEP_MS as f64;
+        let job_ms = self.slowed_job_ms();
         for pod in self.others.iter_mut().chain(&mut self.pods) {
-            let (done, held_ms) = pod.work(&mut self.ready, job_ms, now);
+            let (done, held_ms) = pod.work(&mut self.ready, job_ms, self.processes, since, now);
             self.completed += done;
             self.unacked_message_ms += held_ms;
         }

@@ -1,6 +1,6 @@
 //! Replay of typical loads. It measures late messages, the time of pods, and the number of changes.
 //!
-//! `cargo test -p warren-operator --lib replay -- --nocapture` prints the statistics of each load.
+//! `cargo test -p warren-autoscaler replay -- --nocapture` prints the statistics of each load.
 //! Compare them before and after a change of the rules.
 
 use std::f64::consts::TAU;
@@ -169,7 +169,7 @@ impl Load {
 }
 
 /// Returns a random number of independent events, of which `mean` are expected.
-fn poisson(mean: f64, random: &mut TestRng) -> f64 {
+pub(super) fn poisson(mean: f64, random: &mut TestRng) -> f64 {
     let mut events = 0.0;
     let mut rest = mean;
     loop {

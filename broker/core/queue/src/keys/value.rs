@@ -1,7 +1,7 @@
-//! Extracts and compares the ordering keys of messages.
+//! Extracts and compares the keys of messages.
 //!
-//! Client libraries encode the same ID with different field types, so keys are compared as text. Key hashes are
-//! computed at dispatch and never stored in the log or in a snapshot.
+//! Client libraries encode the same ID with different field types, so keys are compared as text. Snapshots store the
+//! hashes, so the hash of a value must never change.
 
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
@@ -10,8 +10,7 @@ use alloc::string::{String, ToString};
 use core::hash::Hasher;
 
 use warren_amqp::{Header, Value};
-use warren_model::command::Message;
-use warren_model::queue_settings::OrderingKey;
+use warren_model::queue_settings::KeySource;
 use warren_model::stable_hash::{hash_name, name_hasher};
 use warren_model::value_text::printable;
 
@@ -27,42 +26,56 @@ enum Kind {
     Void,
 }
 
-/// The key of a message.
+/// The key of a message. [`Value::Void`] stands for a message without the key.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct KeyValue<'a>(Value<'a>);
+pub(crate) struct KeyValue<'a>(Value<'a>);
+
+/// What the index remembers about a key's value.
+#[derive(Debug, Clone)]
+pub(crate) struct KeyLabel {
+    pub(crate) hash: u64,
+    /// The value as a short text for statistics, or `None` for messages without the key.
+    pub(crate) name: Option<Box<str>>,
+}
 
 impl<'a> KeyValue<'a> {
-    /// Returns a message's ordering key, or `None` if it has none and can be delivered in any order.
-    pub(super) fn of(message: &'a Message, by: OrderingKey) -> Option<Self> {
-        if by == OrderingKey::ROUTING_KEY {
-            return Some(Self(Value::LongString(message.routing_key())));
+    /// The key that all messages without one share.
+    pub(crate) const NONE: Self = Self(Value::Void);
+
+    /// Returns the key of a message with this routing key and content header payload.
+    pub(crate) fn of(source: KeySource, routing_key: &'a [u8], header: &'a [u8]) -> Self {
+        if source == KeySource::ROUTING_KEY {
+            return Self(Value::LongString(routing_key));
         }
-        let properties = Header::decode(message.header()).ok()?.properties;
-        let Ok(Some(headers)) = properties.headers() else {
-            return None;
+        let Ok(header) = Header::decode(header) else {
+            return Self::NONE;
+        };
+        let Ok(Some(headers)) = header.properties.headers() else {
+            return Self::NONE;
         };
         for (name, value) in headers.iter().map_while(Result::ok) {
             // The settings contain only a hash of the header's name.
-            if OrderingKey::header(name) == by {
-                return match value {
-                    Value::Void => None,
-                    value => Some(Self(value)),
-                };
+            if KeySource::header(name) == source {
+                return Self(value);
             }
         }
-        None
+        Self::NONE
     }
 
     /// Returns a hash that is the same for equal keys.
-    pub(super) fn hash(self) -> u64 {
+    pub(crate) fn hash(self) -> u64 {
         hash(self.0, NESTED_LEVELS)
     }
 
-    /// Returns the key as a short text for statistics.
-    pub(super) fn name(self) -> Box<str> {
-        match text(self.0) {
-            Some(text) => printable(&text).into(),
-            None => "...".into(),
+    pub(crate) fn label(self) -> KeyLabel {
+        let name = match (self.0, text(self.0)) {
+            (Value::Void, _) => None,
+            (_, Some(text)) => Some(printable(&text).into()),
+            (_, None) => Some("...".into()),
+        };
+        KeyLabel {
+            hash: self.hash(),
+            name,
         }
     }
 }
