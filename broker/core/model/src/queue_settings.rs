@@ -299,12 +299,15 @@ impl QueueSettings {
         self.ordering_key.or(self.fairness_key)
     }
 
-    /// Returns whether the queue depends on acknowledgements to keep its guarantees, and therefore refuses `no_ack`
-    /// consumers.
+    /// Returns whether the queue refuses `no_ack` consumers, because its guarantees depend on acknowledgements.
+    ///
+    /// Temporary queues never do. Frameworks such as Celery consume their reply and control queues with `no_ack`, and
+    /// would crash as soon as a policy for the work queues happened to match those too.
     pub fn requires_acks(&self) -> bool {
-        self.ordering_key.is_some()
+        let counts_unacked = self.ordering_key.is_some()
             || self.limits.max_unacked.is_some()
-            || self.key_limits.max_unacked.is_some()
+            || self.key_limits.max_unacked.is_some();
+        counts_unacked && self.logged && !self.auto_delete
     }
 
     /// Settings of a transient classic queue without arguments.

@@ -184,8 +184,10 @@ pub(super) struct RoundRobinRecipient<'a, 's> {
     /// Sequence number of the current message, if its consumer can resume.
     pub(super) sequence: Option<u64>,
     pub(super) delivered: DeliveredCounts,
-    /// How many messages the queue's limits allow in this dispatch.
+    /// How many messages the queue's rate limit allows in this dispatch.
     pub(super) allowance: u64,
+    /// The queue's limit on unacknowledged messages, or `u64::MAX`.
+    pub(super) max_unacked: u64,
     pub(super) corrupt: &'a mut Vec<CorruptMessage>,
 }
 
@@ -217,7 +219,7 @@ impl DeliveredCounts {
 impl Recipient for RoundRobinRecipient<'_, '_> {
     #[inline]
     fn next(&mut self, bytes: u32, logged: Option<(Location, u64)>) -> Option<AckMode> {
-        if self.delivered.messages >= self.allowance {
+        if self.delivered.messages >= self.allowance || self.consumers.held() >= self.max_unacked {
             return None;
         }
         let (number, no_ack) = self.consumers.next()?;

@@ -469,7 +469,8 @@ impl Queue {
         } = context;
         let now_ms = *now_ms;
         let is_urgent = self.claimants.is_some() && self.drops_waiting_messages(now_ms);
-        let allowance = self.delivery_allowance(now_ms);
+        let allowance = self.rate_allowance(now_ms);
+        let max_unacked = self.max_unacked();
         let mut recipient = RoundRobinRecipient {
             queue: self.id,
             consumers: &mut self.consumers,
@@ -483,6 +484,7 @@ impl Queue {
             sequence: None,
             delivered: DeliveredCounts::default(),
             allowance,
+            max_unacked,
             corrupt,
         };
         recipient.send_assigned(&mut self.store, settlements);
@@ -544,7 +546,7 @@ impl Queue {
         }
         // Check this before the placeholder below counts as an unacknowledged message.
         let may_deliver =
-            !is_drained && !self.is_stopped() && self.delivery_allowance(context.now_ms) > 0;
+            !is_drained && !self.is_stopped() && self.is_within_limits(context.now_ms);
         // A claimant is removed as soon as it holds no messages, which can happen partway through the search below.
         // Hold a placeholder to keep it alive.
         let is_claimant = self.consumers.is_claimant(holder);

@@ -85,24 +85,24 @@ fn nanos(millis: u64) -> u64 {
 }
 
 impl Queue {
-    /// Returns how many more messages the queue's limits allow it to deliver at `now_ms`.
+    /// Returns how many more messages the queue's rate limit allows it to deliver at `now_ms`.
     #[inline]
-    pub(super) fn delivery_allowance(&self, now_ms: u64) -> u64 {
-        let Some(features) = &self.features else {
-            return u64::MAX;
-        };
-        let by_rate = match self.settings.limits.max_rate {
-            Some(rate) => features.pacer.allowance(rate, now_ms),
-            None => u64::MAX,
-        };
-        by_rate.min(self.unacked_allowance())
+    pub(super) fn rate_allowance(&self, now_ms: u64) -> u64 {
+        match (self.settings.limits.max_rate, &self.features) {
+            (Some(rate), Some(features)) => features.pacer.allowance(rate, now_ms),
+            _ => u64::MAX,
+        }
     }
 
-    fn unacked_allowance(&self) -> u64 {
-        match self.settings.limits.max_unacked {
-            Some(max) => u64::from(max).saturating_sub(self.consumers.held()),
-            None => u64::MAX,
-        }
+    #[inline]
+    pub(super) fn max_unacked(&self) -> u64 {
+        self.settings.limits.max_unacked.map_or(u64::MAX, u64::from)
+    }
+
+    /// Returns whether both of the queue's limits allow a delivery at `now_ms`.
+    #[inline]
+    pub(super) fn is_within_limits(&self, now_ms: u64) -> bool {
+        self.consumers.held() < self.max_unacked() && self.rate_allowance(now_ms) > 0
     }
 
     /// Counts deliveries towards the queue's rate limit.
@@ -130,18 +130,18 @@ impl Queue {
             Some(keys) => keys.next().is_some(),
             None => self.store.ready() > 0,
         };
-        has_next && self.delivery_allowance(now_ms) > 0
+        has_next && self.is_within_limits(now_ms)
     }
 
     /// Returns the setting that keeps all ready messages from being delivered, if one does.
     pub(super) fn limited_by(&self, now_ms: u64) -> Option<LimitedBy> {
         if self.store.ready() == 0 {
             None
-        } else if self.unacked_allowance() == 0 {
+        } else if self.consumers.held() >= self.max_unacked() {
             Some(LimitedBy::MaxUnacked)
         } else if let Some(of_keys) = self.store.keys().and_then(KeyIndex::limited_by) {
             Some(of_keys)
-        } else if self.delivery_allowance(now_ms) == 0 {
+        } else if self.rate_allowance(now_ms) == 0 {
             Some(LimitedBy::MaxDeliveryRate)
         } else {
             None

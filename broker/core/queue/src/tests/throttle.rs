@@ -69,6 +69,31 @@ fn unacked_limits_need_acknowledgements() {
 }
 
 #[test]
+fn temporary_queue_serves_consumers_without_acknowledgements() {
+    let ordered = ordering::ordered(logged());
+    for settings in [
+        limited(max_unacked(1)),
+        limited_per_key(max_unacked(1)),
+        ordered,
+    ] {
+        for (logged, auto_delete) in [(true, true), (false, false)] {
+            let mut world = World::with_queue(logged, auto_delete);
+            world.subscribe(consumer(1), true, 0);
+            configure(
+                &mut world,
+                QueueSettings {
+                    logged,
+                    auto_delete,
+                    ..settings.clone()
+                },
+            );
+            publish_keyed(&mut world, &["a1", "a2", "a3"]);
+            assert_eq!(bodies(&mut world), ["a1", "a2", "a3"]);
+        }
+    }
+}
+
+#[test]
 fn rate_is_exact_whether_deliveries_are_rarer_or_more_frequent_than_ticks() {
     for (rate, millis, expected) in [
         ("30/m", 60_000, 31),

@@ -39,7 +39,7 @@ These rules apply to queues with `x-ordering-key` or the `ordering-key` policy k
 - Keys are compared as text, so the string `1`, the integer 1 and the float 1.0 are the same key. The strings `1` and `01` are different keys. Send IDs above 2⁵³ as strings or integers, not floats.
 - A requeued message stays first in line for its key, and blocks the key during a retry delay.
 - A dead-lettered message blocks its key until it reaches the dead-letter queue or is dropped.
-- Priorities on new messages are ignored, and `basic.consume` with `no_ack` fails with 406.
+- Priorities on new messages are ignored, and `basic.consume` with `no_ack` fails with 406 unless the queue is temporary.
 - Removing the key by policy releases waiting messages immediately, unordered.
 ";
 
@@ -49,8 +49,9 @@ const FAIRNESS: &str = "
 With a fairness key, the next message comes from the key with the fewest unacknowledged messages, and ties take turns. Priority still comes first, and each key's messages are delivered in order. Keys are compared like [ordering keys](#ordering-keys), and messages without the key share one default key.
 
 - Limits apply across all consumers and to `basic.get`. A key that is at its limit doesn't hold up other keys.
-- Prefetched messages count as unacknowledged. A queue with `x-max-unacked` or `x-max-unacked-per-key` refuses `no_ack` consumers with 406, and cancels existing ones when a policy adds the limit.
-- A rate spaces deliveries evenly: `30/m` means one every two seconds, with no burst after an idle period. Redeliveries count. After a restart, a failover or a change of the rate, one message may go out early.
+- Prefetched messages count as unacknowledged. A queue with `x-max-unacked` or `x-max-unacked-per-key` refuses `no_ack` consumers with 406, and cancels existing ones when a policy adds the limit. Temporary queues (non-durable, exclusive or auto-delete) accept them, so a broad policy doesn't break reply and control queues.
+- A rate spaces deliveries evenly: `30/m` means one every two seconds, with no burst after an idle period. Redeliveries count. After a restart, a failover or a change of the rate, one message may go out early, for each key if the rate is per key.
+- Length limits count all keys together, so one key's backlog can fill the queue.
 - Set a per-key limit together with its key. If an argument already sets the key, repeat it in the policy.
 - A queue has one key, so declaring different fairness and ordering keys fails. If one comes from an argument and the other from a policy, the ordering key is used for both.
 - A queue [indexes a limited number of keys](limits.md) at a time. Once the index is full, later messages wait until a key has no messages left.
