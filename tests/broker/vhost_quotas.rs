@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
 use warren_amqp::content::encode_header;
+use warren_amqp::frame::HEARTBEAT;
 use warren_amqp::{BasicProperties, Frame, Table, TableBuilder, ToClient, ToServer, basic, tx};
 use warren_testkit::{
     Broker, Connection, DataDirectory, Event, HANG, request_as, to_exchange, to_queue, wait_until,
@@ -281,6 +282,25 @@ fn virtual_host_is_still_full_after_a_restart_until_its_limit_is_raised() -> Res
     let path = format!("/api/vhost-limits/team/{STORED}");
     request_as("guest:guest", broker.management, "DELETE", &path, None)?;
     ensure!(publish(&mut publisher)?);
+    Ok(())
+}
+
+#[test]
+fn changed_limit_applies_to_the_next_publish_of_a_busy_connection() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = broker_with(&directory, STORED, 1 << 30)?;
+    let mut publisher = connect(&broker, "team")?;
+    // While the connection works through these, the new limit and the publish both arrive.
+    let heartbeats = HEARTBEAT.repeat(20_000);
+    for round in 0..20 {
+        publisher.send_bytes(&heartbeats)?;
+        set_limit(&broker, STORED, 0)?;
+        ensure!(!publish(&mut publisher)?, "confirmed in round {round}");
+
+        publisher.send_bytes(&heartbeats)?;
+        delete(&broker, &format!("/api/vhost-limits/team/{STORED}"))?;
+        ensure!(publish(&mut publisher)?, "nacked in round {round}");
+    }
     Ok(())
 }
 

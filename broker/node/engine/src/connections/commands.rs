@@ -67,13 +67,24 @@ impl CommandQueue {
         self.task.wake();
     }
 
-    /// Returns all waiting commands in order. Pending while there are none.
+    /// Removes and returns all waiting commands in order, if there are any.
+    pub fn take(&self) -> Vec<ConnectionCommand> {
+        if self.any.swap(false, Ordering::AcqRel) {
+            std::mem::take(&mut *self.waiting())
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Like [`Self::take`], but pending while there are no commands.
     pub fn poll_take(&self, context: &Context<'_>) -> Poll<Vec<ConnectionCommand>> {
         self.task.register(context.waker());
-        if self.any.swap(false, Ordering::AcqRel) {
-            return Poll::Ready(std::mem::take(&mut *self.waiting()));
+        let commands = self.take();
+        if commands.is_empty() {
+            Poll::Pending
+        } else {
+            Poll::Ready(commands)
         }
-        Poll::Pending
     }
 
     fn waiting(&self) -> MutexGuard<'_, Vec<ConnectionCommand>> {

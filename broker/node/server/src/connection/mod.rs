@@ -291,11 +291,7 @@ impl<S: ClientStream> Connection<S> {
         match wake {
             WakeReason::Socket(event) => return self.handle_socket_event(event),
             WakeReason::ConnectionMessage(message) => self.handle_messages(message),
-            WakeReason::CommandQueue(commands) => {
-                return commands
-                    .into_iter()
-                    .all(|command| self.run_command(command));
-            }
+            WakeReason::CommandQueue(commands) => return self.run_commands(commands),
             WakeReason::MetadataResult(answer) => {
                 self.answer = None;
                 self.session
@@ -351,6 +347,11 @@ impl<S: ClientStream> Connection<S> {
     fn handle_socket_event(&mut self, event: SocketEvent) -> bool {
         match event {
             SocketEvent::Read(len) => {
+                // Commands go first. The client may have sent these bytes after the API confirmed a
+                // change, such as a new quota or a deleted user, and that change must apply to them.
+                if !self.run_commands(self.mailbox.commands.take()) {
+                    return false;
+                }
                 self.facts.meter.received(len);
                 self.read_turn.record_read(len);
                 // A read can happen before the pause's timer fires.
@@ -742,6 +743,13 @@ impl<S: ClientStream> Connection<S> {
                 None
             };
         }
+    }
+
+    /// Runs commands in order. Returns false if the connection has to end.
+    fn run_commands(&mut self, commands: Vec<ConnectionCommand>) -> bool {
+        commands
+            .into_iter()
+            .all(|command| self.run_command(command))
     }
 
     /// Runs a command. Returns false if the connection has to end.
