@@ -14,12 +14,12 @@ use hyper::body::Body as _;
 use serde_json::{Value as Json, json};
 use tokio::time::timeout;
 use warren_amqp::ReplyCode;
+use warren_amqp_client::ClientError;
 use warren_definitions::DefinitionsError;
 use warren_engine::mailbox::inbox::ShardStopped;
 use warren_model::Exception;
 use warren_net::http::server::EndlessResponse;
 use warren_resources::throttling::permits::{KeyedPermit, KeyedPermits};
-use warren_transfer::amqp_client::ClientError;
 
 use crate::limits::REQUEST_QUEUE_TIMEOUT;
 

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use serde::{Deserialize, Serialize};
+use warren_amqp_client::Mechanism;
 use warren_contract::migration::SourceSettings;
 use warren_platform::https_client::Authorities;
-use warren_transfer::amqp_client::Mechanism;
 use warren_transfer::shovel::{BrokerUri, Server};
 
 /// The part of [`SourceSettings`] that may be stored: everything but the administrator's credentials.

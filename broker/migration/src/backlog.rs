@@ -11,8 +11,8 @@ use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use warren_amqp_client::ClientError;
 use warren_contract::migration::{Phase, QueueState, QueueStatus};
-use warren_transfer::amqp_client::ClientError;
 use warren_transfer::capacity::{Capacity, DropRule};
 
 use crate::limits::{MIGRATION_MOVERS, MIGRATION_TIMEOUT};

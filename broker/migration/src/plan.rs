@@ -6,10 +6,10 @@ use anyhow::{Result, ensure};
 use axum::http::StatusCode;
 use serde::Deserialize;
 use warren_amqp::ReplyCode;
+use warren_amqp_client::ClientError;
 use warren_contract::migration::{CopiedUser, Plan, VhostSummary};
 use warren_queue::QueueKind;
 use warren_topology::{ExchangeKind, Vhost, VhostLimits, VhostRecord};
-use warren_transfer::amqp_client::ClientError;
 use warren_transfer::shovel::open_remote;
 
 use crate::copy::copied_limits;

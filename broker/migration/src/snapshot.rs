@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
 use serde_json::{Value as Json, json};
+use warren_amqp_client::PRODUCT;
 use warren_definitions::check::trial_topology;
 use warren_definitions::{Definitions, GENERATED_PREFIX, Skipped};
 use warren_json::size::parsed_bytes;
 use warren_platform::blocking;
 use warren_topology::{QUARANTINE_PREFIX, SOURCE_VHOST, SUBSCRIBERS, Topology};
-use warren_transfer::amqp_client::PRODUCT;
 
 use crate::links::{Links, text};
 use crate::outage::Outage;

@@ -15,12 +15,12 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value as Json;
+use warren_amqp_client::PRODUCT;
 use warren_budget::{Budget, Charge, Class};
 use warren_definitions::limits::DEFINITIONS_BYTES;
 use warren_platform::https_client::{HttpsClient, HttpsError, PlainHttp};
 use warren_resources::alarms::Alarms;
 use warren_topology::QueueRecord;
-use warren_transfer::amqp_client::PRODUCT;
 use warren_transfer::shovel::Server;
 
 use crate::address::SourceAddress;

@@ -18,11 +18,11 @@
 //! | `shovel` | dynamic shovels, one task each |
 //! | `publisher` | publishing with confirms and retries |
 //! | `message`, `capacity` | a message in transit; the drop rules of a destination |
-//! | `amqp_client` | an AMQP 0-9-1 client for this broker and remote ones |
+//! | `json_properties` | message properties in RabbitMQ's JSON format |
 //! | `limits` | size limits and timeouts |
 
-pub mod amqp_client;
 pub mod capacity;
+pub mod json_properties;
 pub mod limits;
 pub mod message;
 pub mod publisher;

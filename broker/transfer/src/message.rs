@@ -5,9 +5,8 @@ use std::borrow::Cow;
 use warren_amqp::{
     BasicProperties, Header, Table, TableBuilder, ToClient, ToServer, Value, basic, content,
 };
+use warren_amqp_client::{AmqpClient, CHANNEL, ClientError, ReceivedFrame};
 use warren_session::REDELIVERED_HEADER;
-
-use crate::amqp_client::{AmqpClient, CHANNEL, ClientError, ReceivedFrame};
 
 /// The header, and the consumer argument, that holds a position in a stream.
 pub const STREAM_OFFSET: &str = "x-stream-offset";

@@ -12,8 +12,8 @@
 use std::collections::VecDeque;
 
 use warren_amqp::{ToClient, content};
+use warren_amqp_client::{AmqpClient, CHANNEL, ClientError, ReceivedFrame};
 
-use crate::amqp_client::{AmqpClient, CHANNEL, ClientError, ReceivedFrame};
 use crate::limits::WRITE_BYTES;
 use crate::message::{Changes, Message};
 

@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 use tokio::time::timeout;
 use warren_amqp::{BasicProperties, Header};
+use warren_amqp_client::{AmqpClient, ClientError, ClientLogin, SettleMode};
 use warren_auth::Authenticated;
 use warren_engine::overload::vhost_quotas::VhostQuota;
 use warren_json::size::{NODE_BYTES, string_bytes};
@@ -18,9 +19,7 @@ use warren_json::{arguments, fields};
 use warren_platform::blocking;
 use warren_server::{connect_inside, connect_mover};
 use warren_topology::{Action, QueueDeclaration};
-use warren_transfer::amqp_client::{
-    AmqpClient, ClientError, ClientLogin, JsonProperties, SettleMode,
-};
+use warren_transfer::json_properties::JsonProperties;
 use warren_transfer::message::Message;
 use warren_transfer::publisher::Publisher;
 

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, Error, Result, anyhow};
 use tokio::time::timeout;
+use warren_amqp_client::AmqpClient;
 use warren_topology::Identity;
-use warren_transfer::amqp_client::AmqpClient;
 use warren_transfer::limits::READ_BYTES;
 use warren_transfer::shovel::{CloseGuard, Server, full_access, open_here, open_remote};
 

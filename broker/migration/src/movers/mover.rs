@@ -8,11 +8,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use tokio::time::{Instant, sleep};
 use warren_amqp::{Header, ToServer, Value, queue};
+use warren_amqp_client::{CHANNEL, ClientError};
 use warren_budget::{Charge, Class};
 use warren_queue::Amount;
 use warren_server::limits::INPUT_MEMORY_PAUSE;
 use warren_topology::limits::NAME_BYTES;
-use warren_transfer::amqp_client::{CHANNEL, ClientError};
 use warren_transfer::capacity::Capacity;
 use warren_transfer::message::Message;
 

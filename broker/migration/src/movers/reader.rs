@@ -9,10 +9,10 @@ use anyhow::{Result, bail};
 use bytes::Bytes;
 use tokio::time::timeout;
 use warren_amqp::{Table, TableBuilder, ToClient, ToServer, Value, basic, queue};
-use warren_platform::random::random;
-use warren_transfer::amqp_client::{
+use warren_amqp_client::{
     AmqpClient, CHANNEL, ClientError, ReceivedFrame, SettleMode, durable_queue,
 };
+use warren_platform::random::random;
 use warren_transfer::message::{Message, STREAM_OFFSET};
 
 use super::{in_time, no_answer};

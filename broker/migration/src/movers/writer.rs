@@ -3,10 +3,10 @@
 use anyhow::Result;
 use tokio::time::timeout;
 use warren_amqp::{Header, Table, TableBuilder, ToServer, Value, content, exchange, queue};
+use warren_amqp_client::{CHANNEL, ClientError, durable_queue};
 use warren_session::KEEP_ADDRESSES;
 use warren_topology::QUARANTINE_PREFIX;
 use warren_topology::limits::NAME_BYTES;
-use warren_transfer::amqp_client::{CHANNEL, ClientError, durable_queue};
 use warren_transfer::message::{Changes, Message, STREAM_OFFSET};
 use warren_transfer::publisher::{Answer, Publisher, Rewrite};
 

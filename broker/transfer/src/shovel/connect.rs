@@ -7,6 +7,7 @@ use anyhow::anyhow;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use warren_amqp_client::{AmqpClient, ClientLogin, Stream};
 use warren_auth::Authenticated;
 use warren_engine::connections::{ConnectionCommand, Connections};
 use warren_model::ConnectionId;
@@ -16,7 +17,6 @@ use warren_topology::{Identity, Shovel, TokenIdentity};
 
 use super::ShovelHandles;
 use super::uri::{BrokerUri, Server};
-use crate::amqp_client::{AmqpClient, ClientLogin, Stream};
 
 /// An open connection to a source or destination.
 pub(super) struct Connected<'a> {

@@ -13,7 +13,7 @@ use warren_json::size::rendered_bytes;
 use warren_platform::https_client::Authorities;
 
 use super::uri::BrokerUri;
-use crate::amqp_client::JsonProperties;
+use crate::json_properties::JsonProperties;
 use crate::limits::SHOVEL_SETTINGS_BYTES;
 
 /// Default prefetch count, as in RabbitMQ.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use warren_amqp::Frame;
+use warren_amqp_client::{ClientError, Stream};
 use warren_platform::socket::SocketEvent;
 use warren_platform::socket::peer::Peer;
 use warren_platform::timer::Timer;
@@ -14,7 +15,6 @@ use warren_server::limits::INPUT_MEMORY_PAUSE;
 use super::connect::{CloseGuard, Connected};
 use super::status::Blockage;
 use super::transfer::Transfer;
-use crate::amqp_client::{ClientError, Stream};
 use crate::limits::{READ_BYTES, SHOVEL_BLOCKED_TIME};
 
 /// Backoff after the destination nacks a message.

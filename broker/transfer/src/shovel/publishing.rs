@@ -3,9 +3,10 @@
 use std::time::SystemTime;
 
 use warren_amqp::{ArrayBuilder, BasicProperties, Table, TableBuilder, Value};
+use warren_amqp_client::ClientError;
 
 use super::definition::{Definition, Place};
-use crate::amqp_client::{ClientError, JsonProperties};
+use crate::json_properties::JsonProperties;
 use crate::message::{Changes, Message};
 use crate::publisher::Rewrite;
 

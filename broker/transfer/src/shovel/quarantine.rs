@@ -3,11 +3,11 @@
 //! The shovel publishes such a message to a separate queue on the source broker and carries on with the next.
 
 use warren_amqp::{BasicProperties, Header, Table, TableBuilder, Value};
+use warren_amqp_client::{AmqpClient, ClientError, durable_queue};
 use warren_contract::names::quarantine_queue;
 
 use super::definition::Place;
 use super::publishing::Publishing;
-use crate::amqp_client::{AmqpClient, ClientError, durable_queue};
 use crate::message::{Changes, Message};
 use crate::publisher::{Publisher, Rewrite};
 

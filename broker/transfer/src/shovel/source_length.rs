@@ -4,8 +4,7 @@
 //! would linger and move newer messages in their place.
 
 use warren_amqp::{Table, ToServer, queue};
-
-use crate::amqp_client::{CHANNEL, durable_queue};
+use warren_amqp_client::{CHANNEL, durable_queue};
 
 /// Polls the source queue's depth while the shovel is idle.
 #[derive(Debug)]

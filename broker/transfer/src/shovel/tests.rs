@@ -8,13 +8,13 @@ use warren_amqp::delivery::{Content, encode_deliver};
 use warren_amqp::{
     BasicProperties, Frame, Header, ToClient, ToServer, basic, content, decode_frame,
 };
+use warren_amqp_client::CHANNEL;
 
 use super::definition::AckMode;
 use super::memory::tests::reservation;
 use super::memory::{Reservation, Shortage};
 use super::publishing::Publishing;
 use super::transfer::{Transfer, TransferLimits};
-use crate::amqp_client::CHANNEL;
 use crate::limits::{SHOVEL_PENDING_BYTES, WRITE_BYTES};
 
 /// Frame sizes of source and destination.

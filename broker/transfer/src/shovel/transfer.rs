@@ -13,12 +13,12 @@
 use std::collections::VecDeque;
 
 use warren_amqp::{Frame, Header, ReplyCode, ToClient, ToServer, basic, connection, decode_frame};
+use warren_amqp_client::{CHANNEL, ClientError, refuse_close};
 
 use super::definition::AckMode;
 use super::memory::{Reservation, Shortage};
 use super::publishing::Publishing;
 use super::source_length::SourceLength;
-use crate::amqp_client::{CHANNEL, ClientError, refuse_close};
 use crate::limits::SHOVEL_PENDING_BYTES;
 use crate::message::Message;
 use crate::publisher::{Answer, Publisher, shrink};

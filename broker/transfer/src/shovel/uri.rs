@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 use warren_amqp::limits::FRAME_MIN_SIZE;
+use warren_amqp_client::{FRAME_MAX, Mechanism};
 use warren_model::Secret;
 use warren_net::http::query_pairs;
 
 use super::tls::Tls;
-use crate::amqp_client::{FRAME_MAX, Mechanism};
 
 /// Default heartbeat interval in seconds, as for RabbitMQ's shovels.
 const HEARTBEAT: u16 = 10;

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use warren_amqp::{Table, ToClient, ToServer, basic, queue};
+use warren_amqp_client::{CHANNEL, ClientError, durable_queue};
 use warren_node::cluster_name::cluster_name;
 use warren_session::KEEP_ADDRESSES;
 use warren_topology::Shovel;
@@ -21,7 +22,6 @@ use super::status::{Blockage, Running, State, Status};
 use super::transfer::{Transfer, TransferLimits};
 use super::uri::BrokerUri;
 use super::{CONSUMER_TAG, ShovelHandles};
-use crate::amqp_client::{CHANNEL, ClientError, durable_queue};
 use crate::limits::SHOVEL_MESSAGE_SHARE;
 use crate::publisher::Publisher;
 

@@ -1,9 +1,7 @@
 //! A single-channel AMQP client, for both remote brokers and this one.
 //!
-//! The management API publishes and gets messages through it, so the usual AMQP rules apply. Shovels and migrations use
-//! it to set up their connections, then drive the message flow themselves.
-
-mod properties;
+//! The management API publishes and gets messages through it, so the usual AMQP rules apply. Shovels, migrations and
+//! workers use it to set up their connections, then drive the message flow themselves.
 
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -11,8 +9,6 @@ use warren_amqp::{
     DecodeError, Frame, ReplyCode, Table, TableBuilder, ToClient, ToServer, basic, channel,
     confirm, decode_frame, queue,
 };
-
-pub use properties::JsonProperties;
 
 /// Maximum frame size in bytes, the default of both RabbitMQ and Warren.
 pub const FRAME_MAX: u32 = 131_072;
@@ -281,7 +277,7 @@ impl AmqpClient {
     }
 
     /// Returns the underlying stream and any buffered, unparsed input.
-    pub(crate) fn into_stream(self) -> (Box<dyn Stream>, BytesMut) {
+    pub fn into_stream(self) -> (Box<dyn Stream>, BytesMut) {
         (self.stream, self.received)
     }
 }
@@ -514,7 +510,7 @@ pub const fn durable_queue<'a>(name: &'a str, arguments: Table<'a>) -> queue::De
 }
 
 /// Turns `channel.close` and `connection.close` into errors.
-pub(crate) fn refuse_close(method: &ToClient<'_>) -> Result<(), ClientError> {
+pub fn refuse_close(method: &ToClient<'_>) -> Result<(), ClientError> {
     let (code, text) = match method {
         ToClient::ChannelClose(close) => (close.reply_code, close.reply_text),
         ToClient::ConnectionClose(close) => (close.reply_code, close.reply_text),
