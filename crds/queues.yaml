@@ -71,6 +71,39 @@ spec:
                   rule: self.all(key, size(key) <= 128)
                 - message: "arguments: use the fields type and orderingKey instead of x-queue-type and x-ordering-key"
                   rule: "!('x-queue-type' in self) && !('x-ordering-key' in self)"
+              backoff:
+                description: |-
+                  Retries failed deliveries with exponential back-off and jitter. Quorum queues only. You can
+                  add or change it on a live queue. Like `policy`, it replaces any other policy that matches
+                  the queue. Default: failed deliveries are retried immediately.
+                nullable: true
+                properties:
+                  max:
+                    description: "Longest delay, including jitter. Default: 5m."
+                    maxLength: 16
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: a back-off delay must be a time from 1s to 24h, for example 30s
+                      rule: >-
+                        self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1s') &&
+                        duration(self) <= duration('24h')
+                  min:
+                    description: |-
+                      Delay after the first failed delivery. It doubles with each further failure, and jitter adds
+                      up to 50%. Default: 1s.
+                    maxLength: 16
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: a back-off delay must be a time from 1s to 24h, for example 30s
+                      rule: >-
+                        self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1s') &&
+                        duration(self) <= duration('24h')
+                type: object
+                x-kubernetes-validations:
+                - message: backoff.min must not exceed backoff.max, which defaults to 5m
+                  rule: "duration(has(self.min) ? self.min : '1s') <= duration(has(self.max) ? self.max : '5m')"
               bindings:
                 description: Binds the queue to exchanges in the same virtual host.
                 items:
@@ -144,7 +177,7 @@ spec:
                           self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1s') &&
                           duration(self) <= duration('24h')
                     maxReplicas:
-                      description: Maximum number of pods.
+                      description: Maximum number of pods, or of unfinished Jobs if the target is a CronJob.
                       format: int32
                       maximum: 10000.0
                       minimum: 1.0
@@ -164,7 +197,8 @@ spec:
                       description: |-
                         Stops the workers, for example during maintenance. They get no new messages, and the target
                         scales to zero as running jobs finish, even below `minReplicas`. The queue keeps accepting
-                        messages. Entries that share a target pause together. Default: false.
+                        messages. Entries that share a target pause together. With a CronJob target, no more Jobs
+                        start, but existing ones still take their message. Default: false.
                       type: boolean
                     protectBusyPods:
                       description: |-
@@ -174,11 +208,12 @@ spec:
                       type: boolean
                     target:
                       description: |-
-                        Workload to scale, in this namespace. It must have a scale subresource. If Queues share a
+                        Workload to scale, in this namespace. It must have a scale subresource, or be a suspended
+                        CronJob, from which the operator starts one Job per message. If Queues share a scaled
                         target, their demand is summed.
                       properties:
                         apiVersion:
-                          description: "API version of the workload. Default: apps/v1."
+                          description: "API version of the workload. Default: apps/v1, or batch/v1 for a CronJob."
                           maxLength: 317
                           minLength: 1
                           type: string
@@ -186,7 +221,7 @@ spec:
                           - message: "consumers: target.apiVersion must be a version, or a group and a version, for example apps/v1"
                             rule: self.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?v[0-9][a-z0-9]*$')
                         kind:
-                          description: Kind of workload, such as Deployment or StatefulSet.
+                          description: Kind of workload, such as Deployment, StatefulSet or CronJob.
                           maxLength: 63
                           minLength: 1
                           type: string
@@ -205,16 +240,23 @@ spec:
                       - kind
                       - name
                       type: object
+                      x-kubernetes-validations:
+                      - message: "consumers: the apiVersion of a CronJob must be batch/v1"
+                        rule: self.kind != 'CronJob' || !has(self.apiVersion) || self.apiVersion == 'batch/v1'
                   required:
                   - maxReplicas
                   - name
                   - target
                   type: object
                   x-kubernetes-validations:
-                  - message: "consumers: set either depthPerReplica or drainWithin"
-                    rule: has(self.depthPerReplica) != has(self.drainWithin)
                   - message: "consumers: minReplicas must not be greater than maxReplicas"
                     rule: "!has(self.minReplicas) || self.minReplicas <= self.maxReplicas"
+                  - message: "consumers: set either depthPerReplica or drainWithin"
+                    rule: >-
+                      has(self.target) && self.target.kind == 'CronJob' || has(self.depthPerReplica)
+                      != has(self.drainWithin)
+                  - message: "consumers: a CronJob target starts one Job per message, so remove depthPerReplica, drainWithin, minReplicas, cooldown and protectBusyPods"
+                    rule: "!has(self.target) || self.target.kind != 'CronJob' || !has(self.depthPerReplica) && !has(self.drainWithin) && !has(self.cooldown) && (!has(self.minReplicas) || self.minReplicas == 0) && (!has(self.protectBusyPods) || !self.protectBusyPods)"
                 maxItems: 4
                 type: array
                 x-kubernetes-list-map-keys:
@@ -482,6 +524,10 @@ spec:
               rule: "!has(self.deadLetters) || !has(self.arguments) || !('x-dead-letter-exchange' in self.arguments) && !('x-dead-letter-routing-key' in self.arguments)"
             - message: "deadLetters.after sets the delivery limit: remove it, or remove delivery-limit from policy and x-delivery-limit from arguments"
               rule: "!has(self.deadLetters) || !has(self.deadLetters.after) || !(has(self.policy) && 'delivery-limit' in self.policy) && !(has(self.arguments) && 'x-delivery-limit' in self.arguments)"
+            - message: "backoff needs the type quorum: other queues do not delay retries"
+              rule: "!has(self.backoff) || !has(self.type) || self.type == 'quorum'"
+            - message: "backoff sets the retry delay: remove it, or remove the delayed-retry keys from policy and arguments"
+              rule: "!has(self.backoff) || (!has(self.policy) || !('delayed-retry-type' in self.policy) && !('delayed-retry-backoff' in self.policy) && !('delayed-retry-min' in self.policy) && !('delayed-retry-max' in self.policy)) && (!has(self.arguments) || !('x-delayed-retry-type' in self.arguments) && !('x-delayed-retry-backoff' in self.arguments) && !('x-delayed-retry-min' in self.arguments) && !('x-delayed-retry-max' in self.arguments))"
             - message: "a stream cannot have fairnessKey or limits, because each consumer reads all messages: use a quorum or classic queue"
               rule: "!has(self.type) || self.type != 'stream' || !has(self.fairnessKey) && !has(self.limits)"
             - message: "fairnessKey and orderingKey must be the same, because a queue has only one set of keys: remove fairnessKey"
@@ -587,7 +633,9 @@ spec:
                       nullable: true
                       type: string
                     currentReplicas:
-                      description: Replica count currently set on the target. Without a target, the desired count.
+                      description: |-
+                        Replica count currently set on the target, or the number of unfinished Jobs. Without a target,
+                        the desired count.
                       format: int32
                       type: integer
                     desiredReplicas:
@@ -624,10 +672,10 @@ spec:
                       description: |-
                         Why this replica count was chosen: Idle, Paused, Depth, Backlog, Load, Unacked, Measuring,
                         MinReplicas, MaxReplicas, DownstreamSaturated, SingleActiveConsumer, OrderingKeys,
-                        QueueLimits, Gathering, Stabilizing, Draining, RollingOut or CoolingDown. These reasons indicate a
-                        problem and come with a message: StatisticsMissing, QueueMissing, TooManyQueues,
-                        StreamQueue, TargetMissing, TargetTaken, TargetContested, RolloutFailed, ConsumersMissing or
-                        ScaleRefused.
+                        QueueLimits, Gathering, Stabilizing, Draining, RollingOut, CoolingDown or JobPerMessage.
+                        These reasons indicate a problem and come with a message: StatisticsMissing, QueueMissing, TooManyQueues,
+                        StreamQueue, TargetMissing, TargetTaken, TargetContested, RolloutFailed, ConsumersMissing,
+                        ScaleRefused, JobsForbidden, TemplateInvalid or JobsFailing.
                       type: string
                     warnings:
                       description: Issues that put jobs at risk but don't block scaling.

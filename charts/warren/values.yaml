@@ -62,7 +62,8 @@ rbac:
   # Allow the operator to create the HTTPRoutes of spec.management.route. Write access to a MessageQueue is then enough to claim
   # any host name on the Gateways that allow routes from its namespace.
   routes: false
-  # Add Warren's resources to the ClusterRoles view, edit and admin of Kubernetes.
+  # Add Warren's resources to the ClusterRoles view, edit and admin of Kubernetes, and create the ClusterRole
+  # that users bind to let the operator start Jobs.
   userRoles: true
 
 admissionPolicies:

@@ -149,6 +149,7 @@ spec:
         policy: {max-length: 1000000}                  # can be changed on an existing queue
         bindings: [{exchange: events, routingKey: "invoice.#"}]
         deadLetters: {after: 5}                        # declares the queue invoices.dead-letters
+        backoff: {min: 1s, max: 5m}                    # the delay between attempts doubles from min to max
       - vhost: shop
         name: exports
         fairnessKey: {type: Header, header: customer}  # this and limits can be changed on an existing queue

@@ -26,6 +26,7 @@ spec:
   bindings:
     - {exchange: orders, routingKey: order.paid}
   deadLetters: {after: 5}        # declares the queue invoices.dead-letters
+  backoff: {min: 1s, max: 5m}    # the delay between attempts doubles from min to max
   consumers:
     - name: worker
       target: {apiVersion: apps/v1, kind: Deployment, name: invoices}

@@ -103,6 +103,7 @@ fn queues_have_the_same_settings_in_both_kinds() {
         "policy",
         "bindings",
         "deadLetters",
+        "backoff",
     ] {
         assert!(entry["properties"][field].is_object(), "{field}");
         assert_eq!(entry["properties"][field], queue["properties"][field]);

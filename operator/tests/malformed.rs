@@ -85,6 +85,7 @@ async fn a_message_queue_of_another_definition_is_reported_and_left_alone() {
             has_assigned_ids: false,
             uses_ipv6: false,
             runbook_url: None,
+            job_role: warren_operator::scaling::JobRole::default(),
         },
         metrics,
         client,

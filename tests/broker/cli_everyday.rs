@@ -9,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
+use warren_amqp::{Failure, ToServer};
 use warren_testkit::broker::remove_inherited_settings;
 use warren_testkit::{Broker, Connection, DataDirectory, HANG, to_queue, wait_until};
 
@@ -550,5 +551,36 @@ fn dead_letter_counts_its_failed_deliveries() -> Result<()> {
     let death = &shop.json_of("peek dead")?[0]["death"];
     assert_eq!(death["reason"], "delivery_limit");
     assert_eq!(death["attempts"], 3);
+    Ok(())
+}
+
+#[test]
+fn dead_letter_shows_its_last_failure_until_it_is_replayed() -> Result<()> {
+    let mut shop = Shop::start()?;
+    shop.publish("orders", ["expired".into()])?;
+    shop.wait_for_depth("dead", 1)?;
+    ensure!(!shop.output_of("dead-letters dead")?.contains("FAILURE"));
+
+    shop.client.declare_queue_with("flaky", |table| {
+        table.put("x-dead-letter-exchange", "");
+        table.put("x-dead-letter-routing-key", "dead");
+    })?;
+    shop.publish("flaky", ["poison".into()])?;
+    let job = shop.client.get_to_acknowledge("flaky")?.context("a job")?;
+    let fail = Failure::HttpStatus(400).method(job.delivery_tag, false);
+    shop.client.send(1, ToServer::JobFail(fail))?;
+    shop.wait_for_depth("dead", 2)?;
+    let output = shop.output_of("dead-letters dead")?;
+    let summary = "COUNT  REASON    SOURCE  LAST-FAILURE\n\
+                   1      rejected  flaky   HTTP 400\n\
+                   1      expired   orders  -\n";
+    ensure!(output.starts_with(summary), "{output}");
+    for output in [output, shop.output_of("peek dead")?] {
+        ensure!(output.ends_with("HTTP 400      poison\n"), "{output}");
+    }
+
+    shop.output_of("replay dead --source flaky")?;
+    let replayed = shop.json_of("peek flaky")?;
+    assert_eq!(replayed[0]["typed_headers"], json!([]), "{replayed}");
     Ok(())
 }

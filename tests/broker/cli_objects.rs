@@ -219,6 +219,108 @@ fn import_refuses_a_file_without_definitions() -> Result<()> {
 }
 
 #[test]
+fn queue_with_attempts_retries_and_then_dead_letters() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
+    let create = "create queue a.b --attempts 3 --backoff 10ms..50ms";
+    expect(&directory, create, 0, "created queue 'a.b.dead-letters'")?;
+    expect(
+        &directory,
+        create,
+        0,
+        "policy 'a.b' in virtual host '/' already exists",
+    )?;
+    let definition = json!({
+        "dead-letter-exchange": "", "dead-letter-routing-key": "a.b.dead-letters", "dead-letter-strategy": "at-least-once",
+        "overflow": "reject-publish", "delivery-limit": 2, "delayed-retry-type": "failed",
+        "delayed-retry-backoff": "exponential", "delayed-retry-min": 10, "delayed-retry-max": 50,
+    });
+    let queue = broker.api("/api/queues/%2F/a.b")?;
+    assert_eq!(queue["effective_policy_definition"], definition);
+
+    expect(&directory, "publish a.b --body x", 0, "")?;
+    let mut client = Connection::with_channel(broker.address)?;
+    client.consume("a.b", false, 1)?;
+    for delivery_tag in 1..=3 {
+        client.receive_message()?;
+        client.requeue(delivery_tag, false)?;
+    }
+    wait_until(HANG, || {
+        Ok(broker.api("/api/queues/%2F/a.b.dead-letters")?["messages"] == 1)
+    })?;
+
+    // A back-off that no test can outlast, to see the message wait.
+    let slow = "create queue a.b --attempts 3 --backoff 1h..2h";
+    expect(&directory, slow, 0, "updated policy")?;
+    expect(&directory, "publish a.b --body y", 0, "")?;
+    client.receive_message()?;
+    client.requeue(4, false)?;
+    wait_until(HANG, || {
+        Ok(broker.api("/api/queues/%2F/a.b")?["messages_delayed"] == 1)
+    })
+}
+
+#[test]
+fn attempts_are_added_to_an_existing_queue_only_if_they_take_effect() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
+    for setup in [
+        "create queue plain --type classic",
+        "create queue limited --type quorum --argument x-delivery-limit=1",
+        "create queue old --type quorum --argument x-max-length=9",
+        "create policy old --pattern ^old$ --set message-ttl=60000",
+        "create policy shared --pattern ^s --set max-length=5",
+        "create policy routed --pattern ^routed$ --set dead-letter-exchange=amq.fanout",
+        "create policy top --pattern ^t --priority 2000000 --set max-length=5",
+    ] {
+        expect(&directory, setup, 0, "created")?;
+    }
+    for (flags, code, part) in [
+        ("plain --attempts 3", 4, "warren move plain --type quorum"),
+        (
+            "limited --attempts 3",
+            4,
+            "has the argument x-delivery-limit",
+        ),
+        ("shared --attempts 3", 4, "applies to other objects"),
+        ("routed --attempts 3", 4, "sends dead letters elsewhere"),
+        ("tasks --attempts 3", 4, "policy 'top' applies to"),
+        ("sales --attempts 3", 4, "warren create policy sales"),
+        ("new --attempts 3 --type stream", 2, "needs a quorum queue"),
+        (
+            "new --attempts 3 --argument x-overflow=drop-head",
+            2,
+            "remove the argument",
+        ),
+        (
+            "new --attempts 3 --backoff 5m..1s",
+            2,
+            "must not exceed MAX",
+        ),
+        ("new --attempts 3 --backoff 5m", 2, "such as 1s..5m"),
+        ("new --backoff 1s..5m", 2, "--attempts"),
+        (
+            "new --attempts 3 -p shpo",
+            3,
+            "virtual host 'shpo' not found",
+        ),
+        ("old --attempts 3 --backoff 1s..5m", 0, "updated policy"),
+        ("old --attempts 4", 0, "updated policy"),
+    ] {
+        expect(&directory, &format!("create queue {flags}"), code, part)?;
+    }
+    let definition = &broker.api("/api/queues/%2F/old")?["effective_policy_definition"];
+    assert_eq!(definition["delivery-limit"], 3);
+    assert_eq!(definition["message-ttl"], 60_000);
+    assert_eq!(definition.get("delayed-retry-min"), None);
+    expect(&directory, "describe queue new", 3, "not found")?;
+
+    let classic = "create policy p --pattern . --apply-to classic_queues --set delayed-retry-backoff=exponential \
+        --set delayed-retry-type=failed --set delayed-retry-min=1 --set delayed-retry-max=2";
+    expect(&directory, classic, 1, "applies only to quorum queues")
+}
+
+#[test]
 fn broker_without_users_is_healthy_only_with_a_token_issuer() -> Result<()> {
     let issuer = "[[authentication.issuers]]\nissuer = 'https://127.0.0.1:1'\naudience = 'warren'";
     for (config, code, report) in [("", 1, "has no user"), (issuer, 0, "no problems found")] {

@@ -2,7 +2,7 @@
 //! reconnects.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -10,8 +10,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use warren_amqp::{RabbitMqVersion, ToClient};
+use warren_amqp::{Failure, RabbitMqVersion, ToClient, ToServer, job};
 use warren_testkit::machine::reserved_port::ReservedPort;
+use warren_testkit::services::Switch;
 use warren_testkit::{
     Broker, Connection, DataDirectory, Event, HANG, PodFiles, PodSidecar, request_as, to_queue,
     wait_until,
@@ -186,6 +187,59 @@ fn acknowledgement_during_an_outage_reaches_the_next_broker() -> Result<()> {
     let next = application.receive_message()?;
     ensure!(next.body == b"2", "{next:?}");
     Ok(())
+}
+
+/// Returns an application that holds the only message of `q`. Its first failed delivery moves that message to `dead`.
+fn application_with_last_attempt(sidecar: &PodSidecar) -> Result<Connection> {
+    let mut application = Connection::with_channel(sidecar.address)?;
+    application.declare_queue("dead", true, false)?;
+    application.declare_queue_with("q", |arguments| {
+        arguments
+            .put("x-queue-type", "quorum")
+            .put("x-delivery-limit", 0)
+            .put("x-dead-letter-exchange", "")
+            .put("x-dead-letter-routing-key", "dead");
+    })?;
+    application.confirm_select()?;
+    application.publish(to_queue("q"), true, b"1")?;
+    application.wait_for_confirms(1)?;
+    application.get_to_acknowledge("q")?.context("the job")?;
+    Ok(application)
+}
+
+#[test]
+fn release_on_a_broken_connection_is_not_a_failed_delivery() -> Result<()> {
+    let (setup, broker) = SidecarSetup::new()?;
+    let network = Switch::new(setup.port.address)?;
+    let sidecar = setup.files.start_sidecar(network.address.port())?;
+    let mut application = application_with_last_attempt(&sidecar)?;
+    network.lead_to(&[]);
+    application.send(1, ToServer::JobRelease(job::Release { delivery_tag: 1 }))?;
+    network.lead_to(&[setup.port.address]);
+    application.close()?;
+    let mut other = Connection::with_channel(broker.address)?;
+    ensure!(other.get("q")?.is_some(), "the job was dead-lettered");
+    Ok(())
+}
+
+#[test]
+fn failure_during_an_outage_keeps_its_cause() -> Result<()> {
+    let (setup, broker) = SidecarSetup::new()?;
+    let network = Switch::new(setup.port.address)?;
+    let sidecar = setup.files.start_sidecar(network.address.port())?;
+    let mut application = application_with_last_attempt(&sidecar)?;
+    broker.kill()?;
+    // A sidecar only tries another connection once it has noticed the outage.
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    network.lead_to(&[listener.local_addr()?]);
+    listener.accept()?;
+    application.send(1, ToServer::JobFail(Failure::ExitCode(3).method(1, true)))?;
+    let broker = setup.start_broker()?;
+    network.lead_to(&[setup.port.address]);
+    wait_until(HANG, || {
+        let messages = broker.api("/api/warren/queues/%2F/dead/messages")?;
+        Ok(messages[0]["death"]["failure"] == "exit code 3")
+    })
 }
 
 #[test]

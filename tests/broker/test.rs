@@ -40,6 +40,7 @@ mod tls_reload;
 mod tls_version_1;
 mod tls_versions;
 mod vhost_quotas;
+mod work;
 
 use std::io::{Read, Write};
 use std::thread;

@@ -55,6 +55,7 @@ fn mount(directory: &DataDirectory, auth: Value, issuer_config_maps: ConfigMaps)
         has_assigned_ids: false,
         uses_ipv6: false,
         runbook_url: None,
+        job_role: warren_operator::scaling::JobRole::default(),
     };
     let plan = Plan::new(&observed, &settings)?;
     validate(&plan, &observed)?;

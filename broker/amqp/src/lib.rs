@@ -23,6 +23,7 @@
 //! | [`frame`], [`content`] | frames; header and body frames, and editing message properties |
 //! | [`spec`], `server_properties` | the methods, which `build.rs` generates; the `server-properties` table of `connection.start` |
 //! | [`table`] | field tables, which are read without recursion |
+//! | `failure` | the causes that `job.fail` reports |
 //! | `wire` | integers, bits and strings |
 //! | [`error`], [`limits`] | errors and their reply codes; all limits |
 #![no_std]
@@ -44,6 +45,7 @@ extern crate std;
 pub mod content;
 pub mod delivery;
 pub mod error;
+mod failure;
 pub mod frame;
 pub mod limits;
 pub mod publish;
@@ -54,11 +56,13 @@ mod wire;
 
 pub use content::{BasicProperties, Header, Properties, PropertyChanges};
 pub use error::{DecodeError, ReplyCode, Severity, TableError};
+pub use failure::Failure;
 pub use frame::{Frame, FrameError, decode_frame};
 pub use limits::TableLimits;
 pub use publish::{WholePublish, decode_whole_publish};
-pub use server_properties::{CLAIM_CAPABILITY, RabbitMqVersion, server_properties};
+pub use server_properties::{CLAIM_CAPABILITY, CLAIM_IF_HELD, RabbitMqVersion, server_properties};
 pub use spec::{
-    ToClient, ToServer, access, basic, channel, claim, confirm, connection, exchange, queue, tx,
+    ToClient, ToServer, access, basic, channel, claim, confirm, connection, exchange, job, queue,
+    tx,
 };
 pub use table::{Array, ArrayBuilder, Table, TableBuilder, Value};

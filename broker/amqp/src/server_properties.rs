@@ -50,6 +50,11 @@ const CAPABILITIES: [&str; 9] = [
 /// class.
 pub const CLAIM_CAPABILITY: &str = "warren.claims";
 
+/// Flags a sequence number in `claim.request` whose message the client may already have requeued.
+/// The broker grants it only if it knows that the client still holds it. A new leader doesn't
+/// know, and the message might by now belong to another consumer.
+pub const CLAIM_IF_HELD: u64 = 1 << 63;
+
 /// Builds the `server-properties` table. Clients enable features based on the product and version,
 /// so both identify as RabbitMQ. `platform` names the actual program, and `extensions` lists its
 /// capabilities beyond RabbitMQ's.

@@ -132,7 +132,7 @@ fn every_method_has_a_name() {
         let name = format!("{}.{}", class.name, method.name);
         assert_eq!(method_name(class.id, method.id), Some(name.as_str()));
     }
-    assert_eq!(methods(&spec).count(), 71);
+    assert_eq!(methods(&spec).count(), 73);
     assert_eq!(method_name(60, 41), None);
 }
 
@@ -232,7 +232,7 @@ proptest! {
     #[test]
     fn arbitrary_payloads_do_not_panic(payload in prop::collection::vec(any::<u8>(), 0..400), place: prop::sample::Index) {
         let spec = spec();
-        let (class, method) = methods(&spec).nth(place.index(71)).expect("a place in the description");
+        let (class, method) = methods(&spec).nth(place.index(73)).expect("a place in the description");
         let guided = [&class.id.to_be_bytes()[..], &method.id.to_be_bytes(), &payload].concat();
         for bytes in [&payload, &guided] {
             let _ = ToServer::decode(bytes);

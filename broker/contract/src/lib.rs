@@ -13,6 +13,7 @@
 //! | --- | --- |
 //! | `backup`, `drains`, `history`, `members`, `memory`, `messages`, `migration`, `queue_restore`, `queues`, `scaling`, `session`, `statistics`, `topology` | the requests and responses of `/api/warren` |
 //! | `declared`, `problems` | API types that other responses embed |
+//! | `queue_policy` | the policy of a single queue, which the operator and the CLI both write |
 //! | `local_access`, `survey`, `names`, `node` | the token for commands on a node's host; the state of a cluster without a leader; names of objects; the node's name |
 
 pub mod backup;
@@ -27,6 +28,7 @@ pub mod migration;
 pub mod names;
 pub mod node;
 pub mod problems;
+pub mod queue_policy;
 pub mod queue_restore;
 pub mod queues;
 pub mod scaling;

@@ -74,6 +74,10 @@ pub struct Death {
     pub time: u64,
     /// How often consumers rejected or failed the message before it got here.
     pub attempts: u64,
+    /// Why the last attempt failed, such as `exit code 3` or `HTTP 500`, according to the `x-last-failure` header. Only
+    /// Warren's own workers report this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
     /// False if this broker didn't dead-letter the message itself, as after a migration. Such a message can be moved,
     /// but not replayed.
     pub replayable: bool,
@@ -137,7 +141,7 @@ impl fmt::Display for DeathReason {
 pub struct SearchStep {
     /// The IDs of the matching messages, in delivery order.
     pub ids: Vec<String>,
-    /// The matching dead letters, counted by reason and source queue.
+    /// The matching dead letters, counted by reason, source queue and last failure.
     pub groups: Vec<DeathGroup>,
     /// The number of messages that this step examined.
     pub scanned: u64,
@@ -148,7 +152,7 @@ pub struct SearchStep {
     pub next: Option<String>,
 }
 
-/// The number of dead letters with the same reason and source queue.
+/// The number of dead letters with the same reason, source queue and last failure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DeathGroup {
@@ -156,6 +160,9 @@ pub struct DeathGroup {
     pub reason: DeathReason,
     /// The queue that they came from.
     pub source: String,
+    /// Why their last attempt failed, if a worker reported it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
     /// The number of messages.
     pub count: u64,
 }

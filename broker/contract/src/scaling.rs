@@ -88,6 +88,8 @@ pub enum Reason {
     RollingOut,
     /// The queue is empty, but `cooldown` hasn't elapsed.
     CoolingDown,
+    /// The target is a Job template, and every message that can be delivered has its Job.
+    JobPerMessage,
     /// The broker sends no statistics.
     StatisticsMissing,
     /// A queue does not exist, or a pattern selects none.
@@ -106,13 +108,19 @@ pub enum Reason {
     RolloutFailed,
     /// Messages wait, pods are requested, and none of them consumes.
     ConsumersMissing,
-    /// Requests to the scale subresource keep failing.
+    /// Requests to scale the target or to create Jobs keep failing.
     ScaleRefused,
+    /// The operator has no permission to start Jobs in the namespace.
+    JobsForbidden,
+    /// The CronJob isn't suspended, or doesn't handle a single message of the queue.
+    TemplateInvalid,
+    /// Jobs keep ending without attempting a message.
+    JobsFailing,
 }
 
 impl Reason {
     /// Problems that a user must solve. Each has a message.
-    pub const PROBLEMS: [Self; 10] = [
+    pub const PROBLEMS: [Self; 13] = [
         Self::StatisticsMissing,
         Self::QueueMissing,
         Self::TooManyQueues,
@@ -123,6 +131,9 @@ impl Reason {
         Self::RolloutFailed,
         Self::ConsumersMissing,
         Self::ScaleRefused,
+        Self::JobsForbidden,
+        Self::TemplateInvalid,
+        Self::JobsFailing,
     ];
 
     /// Returns whether the reason is one of [`Self::PROBLEMS`].
@@ -176,6 +187,7 @@ impl Reason {
             }
             Self::Draining => "surplus pods are finishing their messages before they are removed",
             Self::RollingOut => "scale-in is waiting for a rollout to finish",
+            Self::JobPerMessage => "each message gets its own Job",
             Self::StatisticsMissing
             | Self::QueueMissing
             | Self::TooManyQueues
@@ -185,7 +197,10 @@ impl Reason {
             | Self::TargetContested
             | Self::RolloutFailed
             | Self::ConsumersMissing
-            | Self::ScaleRefused => return None,
+            | Self::ScaleRefused
+            | Self::JobsForbidden
+            | Self::TemplateInvalid
+            | Self::JobsFailing => return None,
         })
     }
 
@@ -225,6 +240,10 @@ impl Reason {
             Self::RolloutFailed => "RolloutFailed",
             Self::ConsumersMissing => "ConsumersMissing",
             Self::ScaleRefused => "ScaleRefused",
+            Self::JobPerMessage => "JobPerMessage",
+            Self::JobsForbidden => "JobsForbidden",
+            Self::TemplateInvalid => "TemplateInvalid",
+            Self::JobsFailing => "JobsFailing",
         }
     }
 }

@@ -86,6 +86,9 @@ pub struct Statistics {
     /// Counter of completed messages: acknowledged, rejected without requeueing, or delivered
     /// without acknowledgement.
     pub completed: u64,
+    /// Counter of deliveries that failed and counted towards the delivery limit.
+    #[serde(default)]
+    pub failed_deliveries: u64,
     /// Integral of `unacked` over time, in message-milliseconds.
     pub unacked_message_ms: u64,
     /// How many messages can be processed concurrently. Null (unlimited) if the queue has neither an ordering key nor a

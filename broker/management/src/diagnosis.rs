@@ -191,8 +191,20 @@ impl QueueFacts {
 
     fn has_redelivery_loop(&self) -> bool {
         self.redeliveries.is_some_and(|it| {
-            it.count >= LOOP_REDELIVERIES && it.last_ms.saturating_sub(it.first_ms) >= LOOP_MS
+            it.count >= LOOP_REDELIVERIES
+                && it.count > self.planned_retries()
+                && it.last_ms.saturating_sub(it.first_ms) >= LOOP_MS
         })
+    }
+
+    /// Returns how many redeliveries the queue's own retry schedule accounts for. They are slow by design, and end in the
+    /// dead-letter queue.
+    fn planned_retries(&self) -> u32 {
+        let settings = &self.settings;
+        if settings.retry_delay.is_none() || settings.dead_lettering == DeadLettering::None {
+            return 0;
+        }
+        settings.delivery_limit.unwrap_or(0)
     }
 
     pub(crate) fn diagnosis(&self) -> Diagnosis {
@@ -252,6 +264,9 @@ impl QueueFacts {
             Verdict::DropsMessages => self.loss.map_or("", Loss::explain).to_owned(),
             Verdict::DeadLetters => format!("{waiting} in this dead-letter queue."),
             Verdict::Parked => format!("{waiting}, and no client has used the queue recently."),
+            Verdict::Backlog if ready + dead_letters == 0 => {
+                format!("{} for a retry.", are_waiting(delayed, "message"))
+            }
             Verdict::Backlog if ready == 0 => format!(
                 "{} for a retry or for a dead-letter queue.",
                 are_waiting(delayed + dead_letters, "message")
@@ -594,6 +609,27 @@ mod tests {
             queue.redeliveries = redelivered(3, LOOP_MS);
             assert_eq!(queue.verdict(), Verdict::RedeliveryLoop);
         }
+    }
+
+    #[test]
+    fn delayed_retries_are_no_loop_until_they_exceed_the_delivery_limit() {
+        let mut queue = queue(0, 0, 0);
+        queue.messages.delayed = 1;
+        queue.settings.dead_lettering = DeadLettering::AtLeastOnce;
+        queue.settings.delivery_limit = Some(9);
+        queue.settings.retry_delay = Some(warren_queue::RetryDelay {
+            retry_type: warren_queue::RetryType::Failed,
+            backoff: warren_queue::Backoff::Exponential,
+            min_millis: 1_000,
+            max_millis: 300_000,
+        });
+        queue.redeliveries = redelivered(9, 600_000);
+        let diagnosis = queue.diagnosis();
+        assert_eq!(diagnosis.severity, Severity::Notice);
+        assert_eq!(diagnosis.explanation, "1 message is waiting for a retry.");
+        // Requeues that don't count as failures never reach the limit.
+        queue.redeliveries = redelivered(10, 600_000);
+        assert_eq!(queue.verdict(), Verdict::RedeliveryLoop);
     }
 
     #[test]

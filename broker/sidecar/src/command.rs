@@ -2,15 +2,22 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use clap::Args;
-use tokio::signal::unix::{SignalKind, signal};
-use tokio_util::sync::CancellationToken;
+use tracing::info;
+use warren_platform::https_client::Authorities;
 use warren_platform::logging::{self, LogFormat};
 use warren_platform::socket::socket_address;
+use warren_sidecar_protocol::Settings;
 
-use crate::listener::{self, Options, default_addresses, is_ready};
+use crate::http_delivery::HttpFlags;
+use crate::listener::{self, default_addresses, is_ready};
+use crate::process;
+use crate::relay::Shared;
+use crate::token::Token;
+use crate::upstream::Upstream;
 
 /// The sidecar's command-line flags.
 #[derive(Debug, Args)]
@@ -55,6 +62,8 @@ pub struct Flags {
     /// Log level, or directives such as `warn,warren=debug`.
     #[arg(long, value_name = "FILTER", default_value = "info")]
     log: String,
+    #[command(flatten)]
+    http: HttpFlags,
 }
 
 impl Flags {
@@ -63,66 +72,45 @@ impl Flags {
     /// # Errors
     /// Fails if the sidecar can't listen, the log filter is invalid, or `--ready` finds no sidecar.
     pub fn run(self) -> anyhow::Result<()> {
-        let listen = if self.listen.is_empty() {
+        let addresses = if self.listen.is_empty() {
             default_addresses()
         } else {
-            self.listen.clone()
+            self.listen
         };
-        // One thread is enough for a pod's applications, and keeps the process small.
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .context("cannot start the sidecar")?;
         if self.ready {
-            if runtime.block_on(is_ready(&listen)) {
+            if process::runtime()?.block_on(is_ready(&addresses)) {
                 return Ok(());
             }
-            bail!("no sidecar is accepting connections on {listen:?}");
+            bail!("no sidecar is accepting connections on {addresses:?}");
         }
         let _flush_on_exit = logging::init(&self.log, LogFormat::Text)?;
-        let options = self.options(listen);
-        runtime.block_on(serve(options))
-    }
-
-    fn options(self, listen: Vec<SocketAddr>) -> Options {
-        // Name connections after the pod, unless the application sets a name itself.
-        let pod = std::env::var("WARREN_POD_NAME").ok();
-        let properties = pod.map(|name| ("connection_name".to_owned(), name));
-        Options {
-            upstream: self.upstream.unwrap_or_default(),
-            listen,
-            user: self.user,
-            token: self.token,
-            ca: self.ca,
-            vhost: self.vhost,
-            accept_millis: u64::from(self.accept_timeout) * 1_000,
-            buffer_bytes: usize::from(self.buffer) << 20,
-            message_bytes: u64::from(self.max_message) << 20,
-            properties: properties.into_iter().collect(),
-        }
-    }
-}
-
-/// Runs the sidecar. After SIGTERM or Ctrl-C it shuts down gracefully, and another Ctrl-C makes it
-/// exit immediately.
-///
-/// Kubernetes sends SIGTERM once the application containers have exited, and SIGKILL after the
-/// pod's grace period.
-async fn serve(options: Options) -> anyhow::Result<()> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let stop = CancellationToken::new();
-    let serving = listener::run(options, stop.cancelled());
-    tokio::pin!(serving);
-    tokio::select! {
-        result = &mut serving => return Ok(result?),
-        _ = terminate.recv() => {}
-        _ = interrupt.recv() => {}
-    }
-    stop.cancel();
-    // Ignore further SIGTERMs, which container runtimes may send.
-    tokio::select! {
-        result = &mut serving => Ok(result?),
-        _ = interrupt.recv() => Ok(()),
+        let buffer_bytes = usize::from(self.buffer) << 20;
+        let delivery = self.http.delivery(buffer_bytes)?;
+        process::run_until_stopped(async |stop| {
+            let listeners = listener::bind(&addresses).await?;
+            let address = self.upstream.unwrap_or_default();
+            let token = Token::follow(self.token);
+            // Name connections after the pod, unless the application sets a name itself.
+            let pod = std::env::var("WARREN_POD_NAME").ok();
+            let name = pod.map(|name| ("connection_name".to_owned(), name));
+            let settings = Settings {
+                user: self.user,
+                vhost: self.vhost,
+                message_bytes: u64::from(self.max_message) << 20,
+                accept_millis: u64::from(self.accept_timeout) * 1_000,
+                login_refused: token.login_refused(&address),
+                properties: name.into_iter().collect(),
+            };
+            let upstream = Upstream::new(address, Some(Authorities::File(self.ca)), token);
+            let shared = Arc::new(Shared::new(settings, upstream, buffer_bytes));
+            let delivering = async {
+                if let Some(delivery) = delivery {
+                    delivery.run(&shared, &stop).await;
+                }
+            };
+            tokio::join!(listener::run(&listeners, &shared, &stop), delivering);
+            info!("stopped");
+            Ok(())
+        })
     }
 }

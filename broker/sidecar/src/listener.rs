@@ -2,21 +2,17 @@
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{info, warn};
-use warren_sidecar_protocol::Settings;
 
-use crate::buffer::Buffer;
 use crate::relay::{Relay, Shared};
-use crate::token::Token;
-use crate::upstream::Upstream;
 
 /// The standard AMQP port.
 const PORT: u16 = 5672;
@@ -27,32 +23,6 @@ const CONNECTIONS: usize = 2_048;
 
 /// Backoff after `accept` fails, typically because file descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
-/// Settings of the sidecar.
-#[derive(Debug, Clone)]
-pub(crate) struct Options {
-    /// Host and port of the broker, such as `orders.shop.svc:5671`.
-    pub(crate) upstream: String,
-    /// Addresses to listen on for applications.
-    pub(crate) listen: Vec<SocketAddr>,
-    /// User name for the broker. Empty when logging in with a token, which identifies the user
-    /// itself.
-    pub(crate) user: String,
-    /// File with the pod's ServiceAccount token, or with the password of `user`.
-    pub(crate) token: PathBuf,
-    /// PEM file with the CA certificates used to verify the broker.
-    pub(crate) ca: PathBuf,
-    /// Virtual host to use when an application asks for the default, `/`.
-    pub(crate) vhost: String,
-    /// See [`Settings::accept_millis`].
-    pub(crate) accept_millis: u64,
-    /// Memory limit in bytes, applied separately to publishes and deliveries.
-    pub(crate) buffer_bytes: usize,
-    /// Maximum size of a message body in bytes.
-    pub(crate) message_bytes: u64,
-    /// Default client properties. The application's own values take precedence.
-    pub(crate) properties: Vec<(String, String)>,
-}
 
 /// Returns the loopback addresses on which applications expect their broker.
 pub(crate) fn default_addresses() -> Vec<SocketAddr> {
@@ -73,35 +43,16 @@ pub(crate) async fn is_ready(addresses: &[SocketAddr]) -> bool {
     false
 }
 
-/// Serves applications until `stop` completes, then waits for them to disconnect and for the broker
-/// to confirm their publishes.
-///
-/// # Errors
-/// Fails if an address is already in use, or if none can be bound.
-pub(crate) async fn run(options: Options, stop: impl Future<Output = ()>) -> io::Result<()> {
-    let listeners = bind(&options.listen).await?;
-    let token = Token::follow(options.token.clone());
-    let settings = Settings {
-        user: options.user,
-        vhost: options.vhost,
-        message_bytes: options.message_bytes,
-        accept_millis: options.accept_millis,
-        login_refused: token.login_refused(&options.upstream),
-        properties: options.properties,
-    };
-    let shared = Arc::new(Shared {
-        settings: Arc::new(settings),
-        upstream: Upstream::new(options.upstream, options.ca, token),
-        buffer: Buffer::new(options.buffer_bytes),
-        started: Instant::now(),
-    });
+/// Serves applications until `stop` is cancelled, then waits for them to disconnect and for the
+/// broker to confirm their publishes.
+pub(crate) async fn run(listeners: &[TcpListener], shared: &Arc<Shared>, stop: &CancellationToken) {
     let (stopping, is_stopping) = watch::channel(false);
     let relays = TaskTracker::new();
     let permits = Arc::new(Semaphore::new(CONNECTIONS));
     let accepting = futures::future::join_all(listeners.iter().map(|listener| {
         accept(
             listener,
-            &shared,
+            shared,
             &relays,
             Arc::clone(&permits),
             is_stopping.clone(),
@@ -109,7 +60,7 @@ pub(crate) async fn run(options: Options, stop: impl Future<Output = ()>) -> io:
     }));
     tokio::select! {
         _ = accepting => {}
-        () = stop => {}
+        () = stop.cancelled() => {}
     }
     info!(
         connections = relays.len(),
@@ -118,12 +69,13 @@ pub(crate) async fn run(options: Options, stop: impl Future<Output = ()>) -> io:
     relays.close();
     stopping.send_replace(true);
     relays.wait().await;
-    info!("stopped");
-    Ok(())
 }
 
 /// Binds the addresses, skipping unavailable ones because a pod may not have IPv6.
-async fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
+///
+/// # Errors
+/// Fails if an address is already in use, or if none can be bound.
+pub(crate) async fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
     let mut listeners = Vec::new();
     let mut failure = io::Error::new(io::ErrorKind::InvalidInput, "no address to listen on");
     for address in addresses {
@@ -165,6 +117,8 @@ async fn accept(
         };
         match listener.accept().await {
             Ok((application, _)) => {
+                let _ = application.set_nodelay(true);
+                let application = Box::new(application);
                 let relay = Relay::new(Arc::clone(shared), application, is_stopping.clone());
                 relays.spawn(async move {
                     let _permit = permit;

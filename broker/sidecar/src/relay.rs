@@ -7,11 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep};
-use tokio_rustls::client::TlsStream;
 use tracing::{debug, info, warn};
+use warren_amqp_client::Stream;
 use warren_platform::random::random;
 use warren_platform::socket::SocketEvent;
 use warren_platform::socket::peer::{Peer, poll_peer};
@@ -39,10 +38,22 @@ const SMALL_READ_BYTES: usize = 4 << 10;
 
 /// State that all relays share.
 pub(crate) struct Shared {
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) upstream: Upstream,
-    pub(crate) buffer: Buffer,
-    pub(crate) started: Instant,
+    settings: Arc<Settings>,
+    upstream: Upstream,
+    buffer: Buffer,
+    started: Instant,
+}
+
+impl Shared {
+    /// `buffer_bytes` is the memory limit, applied separately to publishes and deliveries.
+    pub(crate) fn new(settings: Settings, upstream: Upstream, buffer_bytes: usize) -> Self {
+        Self {
+            settings: Arc::new(settings),
+            upstream,
+            buffer: Buffer::new(buffer_bytes),
+            started: Instant::now(),
+        }
+    }
 }
 
 /// Serves one application connection.
@@ -50,7 +61,7 @@ pub(crate) struct Relay {
     shared: Arc<Shared>,
     connection: Connection,
     output: Output,
-    application: Option<Peer<TcpStream>>,
+    application: Option<Peer<Box<dyn Stream>>>,
     broker: Broker,
     replacement: Option<Replacement>,
     attempts: u32,
@@ -66,7 +77,7 @@ pub(crate) struct Relay {
 enum Broker {
     Disconnected,
     Connecting(BoxFuture<'static, Result<Connected, String>>),
-    Connected(Peer<Box<TlsStream<TcpStream>>>),
+    Connected(Peer<Box<dyn Stream>>),
 }
 
 /// A second broker connection, opened while the first is unresponsive.
@@ -94,10 +105,9 @@ enum WakeReason {
 impl Relay {
     pub(crate) async fn new(
         shared: Arc<Shared>,
-        application: TcpStream,
+        application: Box<dyn Stream>,
         is_stopping: watch::Receiver<bool>,
     ) -> Self {
-        let _ = application.set_nodelay(true);
         let version = shared.upstream.rabbitmq_version().await;
         let now = millis_since(shared.started);
         Self {

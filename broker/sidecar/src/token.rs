@@ -14,10 +14,10 @@ use warren_platform::blocking;
 /// How often to reread the token file. Kubernetes renews a token long before it expires.
 const INTERVAL: Duration = Duration::from_secs(30);
 
-/// A token file that Kubernetes renews periodically.
+/// A token file that Kubernetes renews periodically, or a fixed password.
 #[derive(Debug, Clone)]
 pub(crate) struct Token {
-    path: Arc<Path>,
+    path: Option<Arc<Path>>,
     current: watch::Receiver<Arc<[u8]>>,
 }
 
@@ -27,12 +27,20 @@ struct Claims {
 }
 
 impl Token {
+    pub(crate) fn fixed(password: &str) -> Self {
+        let (_, current) = watch::channel(password.as_bytes().into());
+        Self {
+            path: None,
+            current,
+        }
+    }
+
     /// Reads the file and spawns a task that polls it for renewals.
     pub(crate) fn follow(path: PathBuf) -> Self {
         let path: Arc<Path> = path.into();
         let (sender, current) = watch::channel(read(&path).unwrap_or_default());
         let token = Self {
-            path: Arc::clone(&path),
+            path: Some(Arc::clone(&path)),
             current,
         };
         tokio::spawn(async move {
@@ -55,12 +63,15 @@ impl Token {
 
     /// Returns the token, or an error that names the file.
     pub(crate) async fn read(&self) -> Result<Arc<[u8]>, String> {
-        let path = Arc::clone(&self.path);
-        let read = blocking::run(move || read(&path)).await;
+        let Some(path) = &self.path else {
+            return Ok(Arc::clone(&self.current.borrow()));
+        };
+        let file = Arc::clone(path);
+        let read = blocking::run(move || read(&file)).await;
         read.map_err(|error| error.to_string())?.map_err(|error| {
             format!(
                 "failed to read the pod's token from {}: {error}",
-                self.path.display()
+                path.display()
             )
         })
     }

@@ -1,19 +1,19 @@
-//! Opens TLS connections to the broker.
+//! Opens connections to the broker.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 use warren_amqp::{Frame, RabbitMqVersion, ToClient, decode_frame};
+use warren_amqp_client::Stream;
 use warren_platform::blocking;
 use warren_platform::https_client::{Authorities, HttpsError, tls_config};
 use warren_sidecar_protocol::PROTOCOL_HEADER;
@@ -37,7 +37,8 @@ static CA_READS: Semaphore = Semaphore::const_new(4);
 #[derive(Debug)]
 pub(crate) struct Upstream {
     address: String,
-    ca: PathBuf,
+    /// The CA certificates that verify the broker, or `None` to connect without TLS.
+    authorities: Option<Authorities>,
     tls: Arc<Mutex<Option<TlsSettings>>>,
     token: Token,
     /// The version that the broker announced in its last `connection.start`.
@@ -55,15 +56,15 @@ struct TlsSettings {
 /// A new broker connection and the token to log in with. The protocol header has been sent, and the
 /// broker's response is waiting to be read.
 pub(crate) struct Connected {
-    pub(crate) stream: Box<TlsStream<TcpStream>>,
+    pub(crate) stream: Box<dyn Stream>,
     pub(crate) token: Arc<[u8]>,
 }
 
 impl Upstream {
-    pub(crate) fn new(address: String, ca: PathBuf, token: Token) -> Self {
+    pub(crate) fn new(address: String, authorities: Option<Authorities>, token: Token) -> Self {
         Self {
             address,
-            ca,
+            authorities,
             tls: Arc::default(),
             token,
             rabbitmq_version: watch::Sender::new(None),
@@ -117,29 +118,47 @@ impl Upstream {
 
     async fn connect_without_limit(&self) -> Result<Connected, String> {
         let address = &self.address;
+        let token = self.token.read().await?;
+        let Some(authorities) = &self.authorities else {
+            let stream = BufReader::new(self.connect_tcp().await?);
+            return self.greet(stream, token).await;
+        };
+        let (config, server_name) = self.tls_config(authorities.clone()).await?;
         let host = address
             .rsplit_once(':')
             .map_or(&**address, |(host, _)| host)
             .trim_start_matches('[')
             .trim_end_matches(']')
             .to_owned();
-        let token = self.token.read().await?;
-        let (config, server_name) = self.tls_config().await?;
         let name = server_name.unwrap_or(host);
         let name = ServerName::try_from(name.clone()).map_err(|_| {
             format!("cannot verify the certificate of {address}: '{name}' is not a valid host name")
         })?;
-        let stream = TcpStream::connect(&**address)
+        let stream = TlsConnector::from(config)
+            .connect(name, self.connect_tcp().await?)
+            .await
+            .map_err(|error| format!("the TLS handshake with {address} failed: {error}"))?;
+        self.greet(stream, token).await
+    }
+
+    async fn connect_tcp(&self) -> Result<TcpStream, String> {
+        let address = &self.address;
+        let stream = TcpStream::connect(address)
             .await
             .map_err(|error| format!("cannot connect to {address}: {error}"))?;
         // Disable Nagle's algorithm so that small frames aren't delayed.
         let _ = stream.set_nodelay(true);
-        let mut stream = TlsConnector::from(config)
-            .connect(name, stream)
-            .await
-            .map_err(|error| format!("the TLS handshake with {address} failed: {error}"))?;
-        // A leader that has paused its clients still completes TLS handshakes, so wait for an AMQP
-        // response too.
+        Ok(stream)
+    }
+
+    /// Waits for an AMQP response, because a leader that has paused its clients still completes TCP
+    /// and TLS handshakes.
+    async fn greet(
+        &self,
+        mut stream: impl Stream + AsyncBufRead + 'static,
+        token: Arc<[u8]>,
+    ) -> Result<Connected, String> {
+        let address = &self.address;
         let greeting = wait_for_greeting(&mut stream).await.map_err(|error| {
             format!("failed to start the AMQP handshake with {address}: {error}")
         })?;
@@ -153,23 +172,31 @@ impl Upstream {
 
     /// Returns the TLS settings, and the server name to verify if it differs from the broker's
     /// host.
-    async fn tls_config(&self) -> Result<(Arc<ClientConfig>, Option<String>), String> {
-        let ca = self.ca.clone();
+    async fn tls_config(
+        &self,
+        authorities: Authorities,
+    ) -> Result<(Arc<ClientConfig>, Option<String>), String> {
         let tls = Arc::clone(&self.tls);
         let permit = CA_READS.acquire().await;
         let read = move || {
-            let name = std::fs::read_to_string(ca.with_file_name(SERVER_NAME_FILE)).ok();
-            current_config(ca, &tls).map(|config| (config, name))
+            let Authorities::File(file) = &authorities else {
+                let config = tls_config(&authorities).map_err(|error| error.to_string())?;
+                return Ok((config, None));
+            };
+            let name = std::fs::read_to_string(file.with_file_name(SERVER_NAME_FILE)).ok();
+            match current_config(file, &tls) {
+                Ok(config) => Ok((config, name)),
+                Err(error) => Err(format!("{error}; does the MessageQueue exist?")),
+            }
         };
         blocking::run_with_permit(permit, read)
             .await
             .map_err(|error| error.to_string())?
-            .map_err(|error| format!("{error}; does the MessageQueue exist?"))
     }
 }
 
 /// Sends the protocol header and peeks at the start of the response.
-async fn wait_for_greeting(stream: &mut TlsStream<TcpStream>) -> io::Result<&[u8]> {
+async fn wait_for_greeting(stream: &mut (impl Stream + AsyncBufRead)) -> io::Result<&[u8]> {
     stream.write_all(&PROTOCOL_HEADER).await?;
     stream.flush().await?;
     let greeting = stream.fill_buf().await?;
@@ -193,15 +220,15 @@ fn announced_version(greeting: &[u8]) -> Option<RabbitMqVersion> {
 /// Returns the cached TLS config, rebuilding it if the CA file has changed. A missing file doesn't
 /// count as a change, because the kubelet removes it while its ConfigMap is deleted.
 fn current_config(
-    file: PathBuf,
+    file: &Path,
     tls: &Mutex<Option<TlsSettings>>,
 ) -> Result<Arc<ClientConfig>, HttpsError> {
-    let ca = std::fs::read(&file).unwrap_or_default();
+    let ca = std::fs::read(file).unwrap_or_default();
     let mut tls = tls.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(last) = tls.as_ref().filter(|last| last.ca == ca || ca.is_empty()) {
         return Ok(Arc::clone(&last.config));
     }
-    let config = tls_config(&Authorities::File(file))?;
+    let config = tls_config(&Authorities::File(file.into()))?;
     *tls = Some(TlsSettings {
         ca,
         config: Arc::clone(&config),

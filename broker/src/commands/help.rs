@@ -6,7 +6,7 @@ use warren_cli::rabbitmq;
 
 /// clap has no groups of subcommands.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Run", &["serve", "sidecar", "config"]),
+    ("Run", &["serve", "work", "sidecar", "config"]),
     ("Check", &["doctor", "top", "describe", "status", "health"]),
     (
         "List",

@@ -41,6 +41,8 @@ enum Command {
     /// Expose a MessageQueue to a pod as `localhost:5672`, with no passwords or certificates to manage.
     #[command(after_help = "Example:\n  warren sidecar --upstream orders.shop.svc:5671")]
     Sidecar(warren_sidecar::Flags),
+    /// Run a command, or call an HTTP handler, for each message of a queue.
+    Work(warren_sidecar::WorkFlags),
     /// Check or print the settings.
     #[command(subcommand)]
     Config(ConfigCommand),
@@ -107,6 +109,7 @@ impl Cli {
         match self.command {
             Command::Serve(flags) => serve::run(&flags),
             Command::Sidecar(sidecar) => sidecar.run(),
+            Command::Work(work) => work.run(),
             Command::Config(command) => command.run(),
             Command::Remote(command) => command.run(),
             Command::Definitions(command) => command.run(),

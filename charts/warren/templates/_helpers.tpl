@@ -189,3 +189,20 @@ matchConditions:
   - name: has-its-own-network
     expression: "!object.spec.?hostNetwork.orValue(false)"
 {{- end -}}
+
+{{/*
+A mutation that mounts the volume warren-bin, with these .fields, in each container of .list that meets .condition.
+It creates a missing list in a separate patch, because the API server panics if a patch's value is a list of objects.
+*/}}
+{{- define "warren.mountWorker" -}}
+- patchType: JSONPatch
+  jsonPatch:
+    expression: |-
+      object.spec.?{{ .list }}.orValue([]).transformList(index, container,
+        {{- .condition | nindent 8 }} && !has(container.volumeMounts),
+        JSONPatch{op: "add", path: "/spec/{{ .list }}/" + string(index) + "/volumeMounts", value: []}) +
+      object.spec.?{{ .list }}.orValue([]).transformList(index, container,
+        {{- .condition | nindent 8 }},
+        JSONPatch{op: "add", path: "/spec/{{ .list }}/" + string(index) + "/volumeMounts/-",
+          value: Object.spec.{{ .list }}.volumeMounts{name: "warren-bin", {{ .fields }}}})
+{{- end -}}

@@ -1975,7 +1975,7 @@ spec:
                           self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1s') &&
                           duration(self) <= duration('24h')
                     maxReplicas:
-                      description: Maximum number of pods.
+                      description: Maximum number of pods, or of unfinished Jobs if the target is a CronJob.
                       format: int32
                       maximum: 10000.0
                       minimum: 1.0
@@ -1995,7 +1995,8 @@ spec:
                       description: |-
                         Stops the workers, for example during maintenance. They get no new messages, and the target
                         scales to zero as running jobs finish, even below `minReplicas`. The queue keeps accepting
-                        messages. Entries that share a target pause together. Default: false.
+                        messages. Entries that share a target pause together. With a CronJob target, no more Jobs
+                        start, but existing ones still take their message. Default: false.
                       type: boolean
                     protectBusyPods:
                       description: |-
@@ -2023,13 +2024,14 @@ spec:
                       type: array
                     target:
                       description: |-
-                        Workload to scale, in the same namespace. It must have a scale subresource. If entries share
-                        a target, their demand is summed. Omit it to only report the desired replica count in the
+                        Workload to scale, in the same namespace. It must have a scale subresource, or be a suspended
+                        CronJob, from which the operator starts one Job per message. If entries share a scaled
+                        target, their demand is summed. Omit it to only report the desired replica count in the
                         status and as a metric.
                       nullable: true
                       properties:
                         apiVersion:
-                          description: "API version of the workload. Default: apps/v1."
+                          description: "API version of the workload. Default: apps/v1, or batch/v1 for a CronJob."
                           maxLength: 317
                           minLength: 1
                           type: string
@@ -2037,7 +2039,7 @@ spec:
                           - message: "consumers: target.apiVersion must be a version, or a group and a version, for example apps/v1"
                             rule: self.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?v[0-9][a-z0-9]*$')
                         kind:
-                          description: Kind of workload, such as Deployment or StatefulSet.
+                          description: Kind of workload, such as Deployment, StatefulSet or CronJob.
                           maxLength: 63
                           minLength: 1
                           type: string
@@ -2056,6 +2058,9 @@ spec:
                       - kind
                       - name
                       type: object
+                      x-kubernetes-validations:
+                      - message: "consumers: the apiVersion of a CronJob must be batch/v1"
+                        rule: self.kind != 'CronJob' || !has(self.apiVersion) || self.apiVersion == 'batch/v1'
                     vhost:
                       description: "Virtual host that contains the queues. Default: /"
                       maxLength: 255
@@ -2066,8 +2071,6 @@ spec:
                   - name
                   type: object
                   x-kubernetes-validations:
-                  - message: "consumers: set either depthPerReplica or drainWithin"
-                    rule: has(self.depthPerReplica) != has(self.drainWithin)
                   - message: "consumers: minReplicas must not be greater than maxReplicas"
                     rule: "!has(self.minReplicas) || self.minReplicas <= self.maxReplicas"
                   - message: "consumers: set either queue or queues"
@@ -2076,6 +2079,14 @@ spec:
                     rule: has(self.target) || !has(self.protectBusyPods) || !self.protectBusyPods
                   - message: "consumers: paused needs a target"
                     rule: has(self.target) || !has(self.paused) || !self.paused
+                  - message: "consumers: a Job takes its message from one queue, so set queue instead of queues"
+                    rule: "!has(self.target) || self.target.kind != 'CronJob' || !has(self.queues)"
+                  - message: "consumers: set either depthPerReplica or drainWithin"
+                    rule: >-
+                      has(self.target) && self.target.kind == 'CronJob' || has(self.depthPerReplica)
+                      != has(self.drainWithin)
+                  - message: "consumers: a CronJob target starts one Job per message, so remove depthPerReplica, drainWithin, minReplicas, cooldown and protectBusyPods"
+                    rule: "!has(self.target) || self.target.kind != 'CronJob' || !has(self.depthPerReplica) && !has(self.drainWithin) && !has(self.cooldown) && (!has(self.minReplicas) || self.minReplicas == 0) && (!has(self.protectBusyPods) || !self.protectBusyPods)"
                 maxItems: 32
                 type: array
                 x-kubernetes-list-map-keys:
@@ -3490,6 +3501,39 @@ spec:
                         autoDelete:
                           description: "Deletes the queue when its last consumer leaves. Default: false."
                           type: boolean
+                        backoff:
+                          description: |-
+                            Retries failed deliveries with exponential back-off and jitter. Quorum queues only. You can
+                            add or change it on a live queue. Like `policy`, it replaces any other policy that matches
+                            the queue. Default: failed deliveries are retried immediately.
+                          nullable: true
+                          properties:
+                            max:
+                              description: "Longest delay, including jitter. Default: 5m."
+                              maxLength: 16
+                              nullable: true
+                              type: string
+                              x-kubernetes-validations:
+                              - message: a back-off delay must be a time from 1s to 24h, for example 30s
+                                rule: >-
+                                  self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1s') &&
+                                  duration(self) <= duration('24h')
+                            min:
+                              description: |-
+                                Delay after the first failed delivery. It doubles with each further failure, and jitter adds
+                                up to 50%. Default: 1s.
+                              maxLength: 16
+                              nullable: true
+                              type: string
+                              x-kubernetes-validations:
+                              - message: a back-off delay must be a time from 1s to 24h, for example 30s
+                                rule: >-
+                                  self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1s') &&
+                                  duration(self) <= duration('24h')
+                          type: object
+                          x-kubernetes-validations:
+                          - message: backoff.min must not exceed backoff.max, which defaults to 5m
+                            rule: "duration(has(self.min) ? self.min : '1s') <= duration(has(self.max) ? self.max : '5m')"
                         bindings:
                           description: Binds the queue to exchanges in the same virtual host.
                           items:
@@ -3692,6 +3736,10 @@ spec:
                         rule: "!has(self.deadLetters) || !has(self.arguments) || !('x-dead-letter-exchange' in self.arguments) && !('x-dead-letter-routing-key' in self.arguments)"
                       - message: "deadLetters.after sets the delivery limit: remove it, or remove delivery-limit from policy and x-delivery-limit from arguments"
                         rule: "!has(self.deadLetters) || !has(self.deadLetters.after) || !(has(self.policy) && 'delivery-limit' in self.policy) && !(has(self.arguments) && 'x-delivery-limit' in self.arguments)"
+                      - message: "backoff needs the type quorum: other queues do not delay retries"
+                        rule: "!has(self.backoff) || !has(self.type) || self.type == 'quorum'"
+                      - message: "backoff sets the retry delay: remove it, or remove the delayed-retry keys from policy and arguments"
+                        rule: "!has(self.backoff) || (!has(self.policy) || !('delayed-retry-type' in self.policy) && !('delayed-retry-backoff' in self.policy) && !('delayed-retry-min' in self.policy) && !('delayed-retry-max' in self.policy)) && (!has(self.arguments) || !('x-delayed-retry-type' in self.arguments) && !('x-delayed-retry-backoff' in self.arguments) && !('x-delayed-retry-min' in self.arguments) && !('x-delayed-retry-max' in self.arguments))"
                       - message: "a stream cannot have fairnessKey or limits, because each consumer reads all messages: use a quorum or classic queue"
                         rule: "!has(self.type) || self.type != 'stream' || !has(self.fairnessKey) && !has(self.limits)"
                       - message: "fairnessKey and orderingKey must be the same, because a queue has only one set of keys: remove fairnessKey"
@@ -3704,6 +3752,8 @@ spec:
                         rule: "!has(self.fairnessKey) && !has(self.limits) || (!has(self.policy) || !('fairness-key' in self.policy) && !('max-unacked' in self.policy) && !('max-delivery-rate' in self.policy) && !('max-unacked-per-key' in self.policy) && !('max-delivery-rate-per-key' in self.policy)) && (!has(self.arguments) || !('x-fairness-key' in self.arguments) && !('x-max-unacked' in self.arguments) && !('x-max-delivery-rate' in self.arguments) && !('x-max-unacked-per-key' in self.arguments) && !('x-max-delivery-rate-per-key' in self.arguments))"
                       - message: "topology.queues: deadLetters.after needs the type quorum: set the field type"
                         rule: "!has(self.deadLetters) || !has(self.deadLetters.after) || has(self.type)"
+                      - message: "topology.queues: backoff needs the type quorum: set the field type"
+                        rule: "!has(self.backoff) || has(self.type)"
                       - message: "topology.queues: only a binding of the kind Queue can name a namespace"
                         rule: "!has(self.bindings) || self.bindings.all(binding, !has(binding.__namespace__))"
                     maxItems: 256
@@ -4156,7 +4206,9 @@ spec:
                       nullable: true
                       type: string
                     currentReplicas:
-                      description: Replica count currently set on the target. Without a target, the desired count.
+                      description: |-
+                        Replica count currently set on the target, or the number of unfinished Jobs. Without a target,
+                        the desired count.
                       format: int32
                       type: integer
                     desiredReplicas:
@@ -4193,10 +4245,10 @@ spec:
                       description: |-
                         Why this replica count was chosen: Idle, Paused, Depth, Backlog, Load, Unacked, Measuring,
                         MinReplicas, MaxReplicas, DownstreamSaturated, SingleActiveConsumer, OrderingKeys,
-                        QueueLimits, Gathering, Stabilizing, Draining, RollingOut or CoolingDown. These reasons indicate a
-                        problem and come with a message: StatisticsMissing, QueueMissing, TooManyQueues,
-                        StreamQueue, TargetMissing, TargetTaken, TargetContested, RolloutFailed, ConsumersMissing or
-                        ScaleRefused.
+                        QueueLimits, Gathering, Stabilizing, Draining, RollingOut, CoolingDown or JobPerMessage.
+                        These reasons indicate a problem and come with a message: StatisticsMissing, QueueMissing, TooManyQueues,
+                        StreamQueue, TargetMissing, TargetTaken, TargetContested, RolloutFailed, ConsumersMissing,
+                        ScaleRefused, JobsForbidden, TemplateInvalid or JobsFailing.
                       type: string
                     warnings:
                       description: Issues that put jobs at risk but don't block scaling.
@@ -4444,6 +4496,39 @@ spec:
                   rule: self.all(key, size(key) <= 128)
                 - message: "arguments: use the fields type and orderingKey instead of x-queue-type and x-ordering-key"
                   rule: "!('x-queue-type' in self) && !('x-ordering-key' in self)"
+              backoff:
+                description: |-
+                  Retries failed deliveries with exponential back-off and jitter. Quorum queues only. You can
+                  add or change it on a live queue. Like `policy`, it replaces any other policy that matches
+                  the queue. Default: failed deliveries are retried immediately.
+                nullable: true
+                properties:
+                  max:
+                    description: "Longest delay, including jitter. Default: 5m."
+                    maxLength: 16
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: a back-off delay must be a time from 1s to 24h, for example 30s
+                      rule: >-
+                        self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1s') &&
+                        duration(self) <= duration('24h')
+                  min:
+                    description: |-
+                      Delay after the first failed delivery. It doubles with each further failure, and jitter adds
+                      up to 50%. Default: 1s.
+                    maxLength: 16
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: a back-off delay must be a time from 1s to 24h, for example 30s
+                      rule: >-
+                        self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1s') &&
+                        duration(self) <= duration('24h')
+                type: object
+                x-kubernetes-validations:
+                - message: backoff.min must not exceed backoff.max, which defaults to 5m
+                  rule: "duration(has(self.min) ? self.min : '1s') <= duration(has(self.max) ? self.max : '5m')"
               bindings:
                 description: Binds the queue to exchanges in the same virtual host.
                 items:
@@ -4517,7 +4602,7 @@ spec:
                           self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1s') &&
                           duration(self) <= duration('24h')
                     maxReplicas:
-                      description: Maximum number of pods.
+                      description: Maximum number of pods, or of unfinished Jobs if the target is a CronJob.
                       format: int32
                       maximum: 10000.0
                       minimum: 1.0
@@ -4537,7 +4622,8 @@ spec:
                       description: |-
                         Stops the workers, for example during maintenance. They get no new messages, and the target
                         scales to zero as running jobs finish, even below `minReplicas`. The queue keeps accepting
-                        messages. Entries that share a target pause together. Default: false.
+                        messages. Entries that share a target pause together. With a CronJob target, no more Jobs
+                        start, but existing ones still take their message. Default: false.
                       type: boolean
                     protectBusyPods:
                       description: |-
@@ -4547,11 +4633,12 @@ spec:
                       type: boolean
                     target:
                       description: |-
-                        Workload to scale, in this namespace. It must have a scale subresource. If Queues share a
+                        Workload to scale, in this namespace. It must have a scale subresource, or be a suspended
+                        CronJob, from which the operator starts one Job per message. If Queues share a scaled
                         target, their demand is summed.
                       properties:
                         apiVersion:
-                          description: "API version of the workload. Default: apps/v1."
+                          description: "API version of the workload. Default: apps/v1, or batch/v1 for a CronJob."
                           maxLength: 317
                           minLength: 1
                           type: string
@@ -4559,7 +4646,7 @@ spec:
                           - message: "consumers: target.apiVersion must be a version, or a group and a version, for example apps/v1"
                             rule: self.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?v[0-9][a-z0-9]*$')
                         kind:
-                          description: Kind of workload, such as Deployment or StatefulSet.
+                          description: Kind of workload, such as Deployment, StatefulSet or CronJob.
                           maxLength: 63
                           minLength: 1
                           type: string
@@ -4578,16 +4665,23 @@ spec:
                       - kind
                       - name
                       type: object
+                      x-kubernetes-validations:
+                      - message: "consumers: the apiVersion of a CronJob must be batch/v1"
+                        rule: self.kind != 'CronJob' || !has(self.apiVersion) || self.apiVersion == 'batch/v1'
                   required:
                   - maxReplicas
                   - name
                   - target
                   type: object
                   x-kubernetes-validations:
-                  - message: "consumers: set either depthPerReplica or drainWithin"
-                    rule: has(self.depthPerReplica) != has(self.drainWithin)
                   - message: "consumers: minReplicas must not be greater than maxReplicas"
                     rule: "!has(self.minReplicas) || self.minReplicas <= self.maxReplicas"
+                  - message: "consumers: set either depthPerReplica or drainWithin"
+                    rule: >-
+                      has(self.target) && self.target.kind == 'CronJob' || has(self.depthPerReplica)
+                      != has(self.drainWithin)
+                  - message: "consumers: a CronJob target starts one Job per message, so remove depthPerReplica, drainWithin, minReplicas, cooldown and protectBusyPods"
+                    rule: "!has(self.target) || self.target.kind != 'CronJob' || !has(self.depthPerReplica) && !has(self.drainWithin) && !has(self.cooldown) && (!has(self.minReplicas) || self.minReplicas == 0) && (!has(self.protectBusyPods) || !self.protectBusyPods)"
                 maxItems: 4
                 type: array
                 x-kubernetes-list-map-keys:
@@ -4855,6 +4949,10 @@ spec:
               rule: "!has(self.deadLetters) || !has(self.arguments) || !('x-dead-letter-exchange' in self.arguments) && !('x-dead-letter-routing-key' in self.arguments)"
             - message: "deadLetters.after sets the delivery limit: remove it, or remove delivery-limit from policy and x-delivery-limit from arguments"
               rule: "!has(self.deadLetters) || !has(self.deadLetters.after) || !(has(self.policy) && 'delivery-limit' in self.policy) && !(has(self.arguments) && 'x-delivery-limit' in self.arguments)"
+            - message: "backoff needs the type quorum: other queues do not delay retries"
+              rule: "!has(self.backoff) || !has(self.type) || self.type == 'quorum'"
+            - message: "backoff sets the retry delay: remove it, or remove the delayed-retry keys from policy and arguments"
+              rule: "!has(self.backoff) || (!has(self.policy) || !('delayed-retry-type' in self.policy) && !('delayed-retry-backoff' in self.policy) && !('delayed-retry-min' in self.policy) && !('delayed-retry-max' in self.policy)) && (!has(self.arguments) || !('x-delayed-retry-type' in self.arguments) && !('x-delayed-retry-backoff' in self.arguments) && !('x-delayed-retry-min' in self.arguments) && !('x-delayed-retry-max' in self.arguments))"
             - message: "a stream cannot have fairnessKey or limits, because each consumer reads all messages: use a quorum or classic queue"
               rule: "!has(self.type) || self.type != 'stream' || !has(self.fairnessKey) && !has(self.limits)"
             - message: "fairnessKey and orderingKey must be the same, because a queue has only one set of keys: remove fairnessKey"
@@ -4960,7 +5058,9 @@ spec:
                       nullable: true
                       type: string
                     currentReplicas:
-                      description: Replica count currently set on the target. Without a target, the desired count.
+                      description: |-
+                        Replica count currently set on the target, or the number of unfinished Jobs. Without a target,
+                        the desired count.
                       format: int32
                       type: integer
                     desiredReplicas:
@@ -4997,10 +5097,10 @@ spec:
                       description: |-
                         Why this replica count was chosen: Idle, Paused, Depth, Backlog, Load, Unacked, Measuring,
                         MinReplicas, MaxReplicas, DownstreamSaturated, SingleActiveConsumer, OrderingKeys,
-                        QueueLimits, Gathering, Stabilizing, Draining, RollingOut or CoolingDown. These reasons indicate a
-                        problem and come with a message: StatisticsMissing, QueueMissing, TooManyQueues,
-                        StreamQueue, TargetMissing, TargetTaken, TargetContested, RolloutFailed, ConsumersMissing or
-                        ScaleRefused.
+                        QueueLimits, Gathering, Stabilizing, Draining, RollingOut, CoolingDown or JobPerMessage.
+                        These reasons indicate a problem and come with a message: StatisticsMissing, QueueMissing, TooManyQueues,
+                        StreamQueue, TargetMissing, TargetTaken, TargetContested, RolloutFailed, ConsumersMissing,
+                        ScaleRefused, JobsForbidden, TemplateInvalid or JobsFailing.
                       type: string
                     warnings:
                       description: Issues that put jobs at risk but don't block scaling.

@@ -64,6 +64,10 @@ spec:
             {{- end }}
             - name: WARREN_NAMESPACE
               value: {{ .Release.Namespace | quote }}
+            - name: WARREN_SERVICE_ACCOUNT
+              value: {{ printf "%s:%s" .Release.Namespace (include "warren.serviceAccountName" .) | quote }}
+            - name: WARREN_JOB_ROLE
+              value: {{ include "warren.fullname" . }}-jobs
             - name: WARREN_CLUSTER_DOMAIN
               value: {{ .Values.clusterDomain | quote }}
             {{- with .Values.runbookUrl }}

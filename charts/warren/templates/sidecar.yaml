@@ -33,11 +33,16 @@ spec:
     # Kubernetes replaces $(NAME) in arguments by a variable, and $$ by a dollar sign.
     - name: flags
       expression: |-
-        ['vhost', 'accept-timeout'].filter(flag, 'warrenmq.dev/' + flag in variables.annotations)
+        ['vhost', 'accept-timeout', 'queue', 'port', 'path', 'concurrency', 'timeout', 'allow-no-dead-letters']
+          .filter(flag, 'warrenmq.dev/' + flag in variables.annotations)
           .map(flag, '--' + flag + '=' + variables.annotations['warrenmq.dev/' + flag].replace('$', '$$'))
     # The image has an unprivileged user. A pod that runs as root would override it.
     - name: user
       expression: "object.spec.?securityContext.?runAsUser.orValue(1) == 0 ? optional.of(65532) : optional.none()"
+    - name: runsWorker
+      expression: |-
+        object.spec.?containers.orValue([]).exists(container, container.?command[?0].orValue('') == '/warren/work') ||
+          object.spec.?initContainers.orValue([]).exists(container, container.?command[?0].orValue('') == '/warren/work')
   mutations:
     - patchType: JSONPatch
       jsonPatch:
@@ -59,6 +64,7 @@ spec:
                 periodSeconds: 1,
                 failureThreshold: 120
               },
+              terminationMessagePolicy: "FallbackToLogsOnError",
               resources: Object.spec.initContainers.resources{
                 requests: {{ include "warren.amounts" .Values.sidecar.resources.requests }},
                 limits: {{ include "warren.amounts" .Values.sidecar.resources.limits }}
@@ -97,6 +103,26 @@ spec:
           object.spec.initContainers.transformList(index, container,
             container.name == 'warren' && container.?command[?0].orValue('') == '/warren-sidecar' && !has(container.restartPolicy),
             JSONPatch{op: "add", path: "/spec/initContainers/" + string(index) + "/restartPolicy", value: "Always"})
+    # The sidecar copies /warren/work into a shared volume, so that any image can run it.
+    - patchType: JSONPatch
+      jsonPatch:
+        expression: |-
+          !variables.runsWorker || object.spec.volumes.exists(volume, volume.name == 'warren-bin') ? [] :
+            [JSONPatch{op: "add", path: "/spec/volumes/-", value: Object.spec.volumes{
+              name: "warren-bin", emptyDir: Object.spec.volumes.emptyDir{}}}]
+    {{- $installs := "variables.runsWorker && container.name == 'warren' && container.?command[?0].orValue('') == '/warren-sidecar' &&\n!container.?volumeMounts.orValue([]).exists(mount, mount.mountPath == '/run/warren-bin')" }}
+    - patchType: JSONPatch
+      jsonPatch:
+        expression: |-
+          object.spec.initContainers.transformList(index, container,
+            {{- $installs | nindent 12 }},
+            JSONPatch{op: "add", path: "/spec/initContainers/" + string(index) + "/args",
+              value: container.?args.orValue([]) + ["--install=/run/warren-bin"]})
+    {{- include "warren.mountWorker" (dict "list" "initContainers" "condition" $installs "fields" `mountPath: "/run/warren-bin"`) | nindent 4 }}
+    {{- $needsWorker := "container.?command[?0].orValue('') == '/warren/work' &&\n!container.?volumeMounts.orValue([]).exists(mount, mount.mountPath == '/warren')" }}
+    {{- range list "initContainers" "containers" }}
+    {{- include "warren.mountWorker" (dict "list" . "condition" $needsWorker "fields" `mountPath: "/warren", readOnly: true`) | nindent 4 }}
+    {{- end }}
     {{- with .Values.brokerImage.pullSecrets }}
     - patchType: JSONPatch
       jsonPatch:

@@ -21,7 +21,9 @@ use serde::{Deserialize, Serialize};
     "consumers: protectBusyPods needs a target"
 ), validation = Rule::new("has(self.target) || !has(self.paused) || !self.paused").message(
     "consumers: paused needs a target"
-))]
+), validation = Rule::new("!has(self.target) || self.target.kind != 'CronJob' || !has(self.queues)").message(
+    "consumers: a Job takes its message from one queue, so set queue instead of queues"
+), validation = goal_rule(), validation = job_rule())]
 pub struct Consumer {
     /// Name for this entry, unique within the MessageQueue.
     #[schemars(length(min = 1, max = 63))]
@@ -44,8 +46,9 @@ pub struct Consumer {
     #[schemars(length(min = 1, max = 32), inner(length(min = 1, max = 255)))]
     pub queues: Vec<String>,
 
-    /// Workload to scale, in the same namespace. It must have a scale subresource. If entries share
-    /// a target, their demand is summed. Omit it to only report the desired replica count in the
+    /// Workload to scale, in the same namespace. It must have a scale subresource, or be a suspended
+    /// CronJob, from which the operator starts one Job per message. If entries share a scaled
+    /// target, their demand is summed. Omit it to only report the desired replica count in the
     /// status and as a metric.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<Target>,
@@ -55,13 +58,28 @@ pub struct Consumer {
     pub scaling: Scaling,
 }
 
+/// Requires a scaling goal, except for Jobs.
+pub(crate) fn goal_rule() -> kube::core::Rule {
+    kube::core::Rule::new("has(self.target) && self.target.kind == 'CronJob' || has(self.depthPerReplica) != has(self.drainWithin)")
+        .message("consumers: set either depthPerReplica or drainWithin")
+}
+
+/// Refuses the settings that have no effect on Jobs.
+pub(crate) fn job_rule() -> kube::core::Rule {
+    kube::core::Rule::new(
+        "!has(self.target) || self.target.kind != 'CronJob' || \
+         !has(self.depthPerReplica) && !has(self.drainWithin) && !has(self.cooldown) && \
+         (!has(self.minReplicas) || self.minReplicas == 0) && (!has(self.protectBusyPods) || !self.protectBusyPods)",
+    )
+    .message(
+        "consumers: a CronJob target starts one Job per message, so remove depthPerReplica, drainWithin, minReplicas, cooldown and protectBusyPods",
+    )
+}
+
 /// Replica bounds and scaling goal.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
-    validation = Rule::new("has(self.depthPerReplica) != has(self.drainWithin)").message(
-        "consumers: set either depthPerReplica or drainWithin"
-    ),
     validation = Rule::new("!has(self.minReplicas) || self.minReplicas <= self.maxReplicas").message(
         "consumers: minReplicas must not be greater than maxReplicas"
     )
@@ -72,7 +90,7 @@ pub struct Scaling {
     #[schemars(range(min = 0, max = 10_000))]
     pub min_replicas: i32,
 
-    /// Maximum number of pods.
+    /// Maximum number of pods, or of unfinished Jobs if the target is a CronJob.
     #[schemars(range(min = 1, max = 10_000))]
     pub max_replicas: i32,
 
@@ -107,16 +125,20 @@ pub struct Scaling {
 
     /// Stops the workers, for example during maintenance. They get no new messages, and the target
     /// scales to zero as running jobs finish, even below `minReplicas`. The queue keeps accepting
-    /// messages. Entries that share a target pause together. Default: false.
+    /// messages. Entries that share a target pause together. With a CronJob target, no more Jobs
+    /// start, but existing ones still take their message. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
 }
 
-/// Reference to a workload with a scale subresource.
+/// Reference to a workload with a scale subresource, or to a CronJob that serves as a Job template.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq, Hash)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(validation = Rule::new("self.kind != 'CronJob' || !has(self.apiVersion) || self.apiVersion == 'batch/v1'").message(
+    "consumers: the apiVersion of a CronJob must be batch/v1"
+))]
 pub struct Target {
-    /// API version of the workload. Default: apps/v1.
+    /// API version of the workload. Default: apps/v1, or batch/v1 for a CronJob.
     #[serde(default = "default_api_version")]
     #[schemars(length(min = 1, max = 317))]
     #[x_kube(validation = Rule::new("self.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?v[0-9][a-z0-9]*$')").message(
@@ -124,7 +146,7 @@ pub struct Target {
     ))]
     pub api_version: String,
 
-    /// Kind of workload, such as Deployment or StatefulSet.
+    /// Kind of workload, such as Deployment, StatefulSet or CronJob.
     #[schemars(length(min = 1, max = 63))]
     #[x_kube(validation = Rule::new("self.matches('^[A-Za-z][A-Za-z0-9]*$')").message(
         "consumers: target.kind must be the name of a kind, for example Deployment"
@@ -140,6 +162,20 @@ pub struct Target {
 }
 
 impl Target {
+    /// Returns whether the operator starts one Job per message from the target, instead of scaling it.
+    pub fn is_job_template(&self) -> bool {
+        self.kind == "CronJob"
+    }
+
+    /// Applies the default API version of a CronJob, so that two references to it are equal.
+    #[must_use]
+    pub fn normalized(mut self) -> Self {
+        if self.is_job_template() {
+            self.api_version = "batch/v1".into();
+        }
+        self
+    }
+
     /// Returns whether the target is safe to use in a URL path. This duplicates the schema check on
     /// purpose: a tenant who bypassed it could scale workloads in other namespaces.
     pub fn is_valid(&self) -> bool {
@@ -176,7 +212,8 @@ pub struct ConsumerStatus {
     /// Name of the entry in `spec.consumers`.
     pub name: String,
 
-    /// Replica count currently set on the target. Without a target, the desired count.
+    /// Replica count currently set on the target, or the number of unfinished Jobs. Without a target,
+    /// the desired count.
     pub current_replicas: i32,
 
     /// Replica count the autoscaler wants.
@@ -184,10 +221,10 @@ pub struct ConsumerStatus {
 
     /// Why this replica count was chosen: Idle, Paused, Depth, Backlog, Load, Unacked, Measuring,
     /// MinReplicas, MaxReplicas, DownstreamSaturated, SingleActiveConsumer, OrderingKeys,
-    /// QueueLimits, Gathering, Stabilizing, Draining, RollingOut or CoolingDown. These reasons indicate a
-    /// problem and come with a message: StatisticsMissing, QueueMissing, TooManyQueues,
-    /// StreamQueue, TargetMissing, TargetTaken, TargetContested, RolloutFailed, ConsumersMissing or
-    /// ScaleRefused.
+    /// QueueLimits, Gathering, Stabilizing, Draining, RollingOut, CoolingDown or JobPerMessage.
+    /// These reasons indicate a problem and come with a message: StatisticsMissing, QueueMissing, TooManyQueues,
+    /// StreamQueue, TargetMissing, TargetTaken, TargetContested, RolloutFailed, ConsumersMissing,
+    /// ScaleRefused, JobsForbidden, TemplateInvalid or JobsFailing.
     pub reason: String,
 
     /// What is wrong and how to fix it.

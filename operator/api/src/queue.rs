@@ -14,7 +14,7 @@ use kube::{CustomResource, KubeSchema, ResourceExt};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::consumers::{Consumer, ConsumerStatus, Scaling, Target};
+use super::consumers::{Consumer, ConsumerStatus, Scaling, Target, goal_rule, job_rule};
 use super::queue_settings::{DEAD_LETTERS_SUFFIX, QueueSettings, flat_arguments};
 use super::shared::{Arguments, DeletionPolicy};
 
@@ -253,12 +253,14 @@ pub struct NamespaceExchange {
 /// A consumer workload to autoscale based on this queue's load.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(validation = goal_rule(), validation = job_rule())]
 pub struct QueueConsumer {
     /// Name for this entry, unique within the Queue.
     #[schemars(length(min = 1, max = 63))]
     pub name: String,
 
-    /// Workload to scale, in this namespace. It must have a scale subresource. If Queues share a
+    /// Workload to scale, in this namespace. It must have a scale subresource, or be a suspended
+    /// CronJob, from which the operator starts one Job per message. If Queues share a scaled
     /// target, their demand is summed.
     pub target: Target,
 

@@ -11,6 +11,7 @@ use kube::KubeSchema;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
+use super::duration::seconds;
 use super::shared::Arguments;
 
 /// Suffix appended to a queue's name to form the name of its dead-letter queue.
@@ -34,6 +35,18 @@ pub const DEAD_LETTERS_SUFFIX: &str = ".dead-letters";
     ),
     validation = Rule::new("!has(self.deadLetters) || !has(self.deadLetters.after) || !(has(self.policy) && 'delivery-limit' in self.policy) && !(has(self.arguments) && 'x-delivery-limit' in self.arguments)").message(
         "deadLetters.after sets the delivery limit: remove it, or remove delivery-limit from policy and x-delivery-limit from arguments"
+    ),
+    validation = Rule::new("!has(self.backoff) || !has(self.type) || self.type == 'quorum'").message(
+        "backoff needs the type quorum: other queues do not delay retries"
+    ),
+    validation = Rule::new(
+        "!has(self.backoff) || \
+         (!has(self.policy) || !('delayed-retry-type' in self.policy) && !('delayed-retry-backoff' in self.policy) && \
+         !('delayed-retry-min' in self.policy) && !('delayed-retry-max' in self.policy)) && \
+         (!has(self.arguments) || !('x-delayed-retry-type' in self.arguments) && !('x-delayed-retry-backoff' in self.arguments) && \
+         !('x-delayed-retry-min' in self.arguments) && !('x-delayed-retry-max' in self.arguments))"
+    ).message(
+        "backoff sets the retry delay: remove it, or remove the delayed-retry keys from policy and arguments"
     ),
     validation = Rule::new("!has(self.type) || self.type != 'stream' || !has(self.fairnessKey) && !has(self.limits)").message(
         "a stream cannot have fairnessKey or limits, because each consumer reads all messages: use a quorum or classic queue"
@@ -112,6 +125,12 @@ pub struct QueueSettings {
     /// operator declares. Default: they are dropped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_letters: Option<DeadLetters>,
+
+    /// Retries failed deliveries with exponential back-off and jitter. Quorum queues only. You can
+    /// add or change it on a live queue. Like `policy`, it replaces any other policy that matches
+    /// the queue. Default: failed deliveries are retried immediately.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backoff: Option<Backoff>,
 }
 
 /// Queue type.
@@ -232,6 +251,47 @@ pub struct DeadLetters {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1_000_000))]
     pub after: Option<i32>,
+}
+
+/// Exponential back-off between the deliveries of a failing message.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[x_kube(validation = Rule::new(
+    "duration(has(self.min) ? self.min : '1s') <= duration(has(self.max) ? self.max : '5m')"
+).message("backoff.min must not exceed backoff.max, which defaults to 5m"))]
+pub struct Backoff {
+    /// Delay after the first failed delivery. It doubles with each further failure, and jitter adds
+    /// up to 50%. Default: 1s.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 16))]
+    #[x_kube(validation = delay_rule())]
+    pub min: Option<String>,
+
+    /// Longest delay, including jitter. Default: 5m.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 16))]
+    #[x_kube(validation = delay_rule())]
+    pub max: Option<String>,
+}
+
+impl Backoff {
+    /// Returns `min` or its default in milliseconds. The API server has already validated it.
+    pub fn min_millis(&self) -> u64 {
+        let seconds = self.min.as_deref().and_then(seconds).unwrap_or(1);
+        seconds.saturating_mul(1_000)
+    }
+
+    /// Returns `max` or its default in milliseconds. The API server has already validated it.
+    pub fn max_millis(&self) -> u64 {
+        let seconds = self.max.as_deref().and_then(seconds).unwrap_or(5 * 60);
+        seconds.saturating_mul(1_000)
+    }
+}
+
+fn delay_rule() -> kube::core::Rule {
+    kube::core::Rule::new(
+        "self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1s') && duration(self) <= duration('24h')",
+    )
+    .message("a back-off delay must be a time from 1s to 24h, for example 30s")
 }
 
 /// Schema for arguments without nested values. Deep nesting would exceed the JSON decoder's limit,

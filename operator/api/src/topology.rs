@@ -164,6 +164,9 @@ pub struct Exchange {
 #[x_kube(validation = Rule::new("!has(self.deadLetters) || !has(self.deadLetters.after) || has(self.type)").message(
     "topology.queues: deadLetters.after needs the type quorum: set the field type"
 ))]
+#[x_kube(validation = Rule::new("!has(self.backoff) || has(self.type)").message(
+    "topology.queues: backoff needs the type quorum: set the field type"
+))]
 #[x_kube(validation = Rule::new("!has(self.bindings) || self.bindings.all(binding, !has(binding.__namespace__))").message(
     "topology.queues: only a binding of the kind Queue can name a namespace"
 ))]

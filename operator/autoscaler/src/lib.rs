@@ -8,12 +8,14 @@
 //! 3. [`Demand::desired_replicas`] returns a pod count, and the [`Reason`] for it.
 //! 4. [`warnings()`] lists settings and symptoms that put jobs at risk.
 //!
-//! Draining pods and updating the target's scale are left to the operator.
+//! Draining pods and updating the target's scale are left to the operator. A consumer that runs one Job per message
+//! needs none of the load history, and uses [`jobs_to_start`] instead of steps 3 and 4.
 //!
 //! # Modules
 //!
 //! | modules | contain |
 //! | --- | --- |
+//! | `jobs` | how many Jobs to start, and the back-off for a broken Job template |
 //! | `warnings` | risks that don't prevent scaling |
 //! | `desired_replicas` | the decision for a workload: when to scale out and in |
 //! | `queues` | the queues that a workload's names and patterns select |
@@ -27,6 +29,7 @@ mod absence;
 mod backlog;
 mod desired_replicas;
 mod history;
+mod jobs;
 mod need;
 mod postponed;
 mod queue_load;
@@ -41,6 +44,7 @@ mod workload;
 
 pub use absence::START_MAX_MS;
 pub use desired_replicas::{Demand, DesiredReplicas, STATISTICS_AGE_MAX_MS, Traffic};
+pub use jobs::{JobHealth, UnfinishedJob, jobs_to_start};
 pub use queue_selector::QueueSelector;
 pub use queues::QueueProblem;
 pub use statistics::{Line, Peer, Statistics};

@@ -4,7 +4,7 @@ use crate::queue_selector::QueueSelector;
 use warren_crds::duration::seconds;
 use warren_crds::{Consumer, Target};
 
-/// The entries with the same target, or one entry without a target.
+/// The entries with the same target, or one entry that has a Job template or no target.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Workload {
     /// The object to scale. Without one, the number of pods is only reported.
@@ -37,13 +37,15 @@ impl Workload {
     pub fn all(consumers: &[Consumer], declared: &[QueueSelector]) -> Vec<Self> {
         let mut workloads: Vec<Self> = Vec::new();
         for consumer in consumers {
-            let target = &consumer.target;
+            let target = consumer.target.clone().map(Target::normalized);
+            // A Job template consumes from one queue, so it has no demand to sum.
+            let can_share = target.as_ref().is_some_and(|it| !it.is_job_template());
             let mut earlier = workloads.iter_mut();
-            match earlier.find(|workload| target.is_some() && workload.target == *target) {
+            match earlier.find(|workload| can_share && workload.target == target) {
                 Some(workload) => workload.add(consumer, declared),
                 None => {
                     let mut workload = Self {
-                        target: target.clone(),
+                        target,
                         ..Self::default()
                     };
                     workload.add(consumer, declared);

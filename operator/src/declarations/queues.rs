@@ -4,14 +4,13 @@ use std::collections::HashSet;
 
 use serde_json::{Value, json};
 
+use warren_contract::queue_policy::{
+    POLICY_PRIORITY, backoff_keys, dead_letter_keys, policy_pattern,
+};
 use warren_crds::{
     Arguments, DEAD_LETTERS_SUFFIX, DestinationType, Policy, Queue, QueueBinding, QueueSettings,
     QueueType, Topology,
 };
-
-/// Priority of per-queue and per-exchange policies. Only one policy applies to an object, so this is set high enough that an
-/// administrator's catch-all policy doesn't disable dead-lettering.
-pub(crate) const POLICY_PRIORITY: i32 = 1_000_000;
 
 /// Returns `topology` with the objects that follow from the settings of its queues. The queues of the
 /// result have only arguments.
@@ -119,18 +118,14 @@ fn arguments(settings: &QueueSettings, type_: Option<QueueType>) -> Arguments {
 fn policy(queue: &Queue, type_: Option<QueueType>) -> Option<Policy> {
     let mut definition = Arguments::new();
     if let Some(dead_letters) = &queue.settings.dead_letters {
-        let mut set = |key: &str, value: Value| definition.insert(key.to_owned(), value);
-        set("dead-letter-exchange", json!(""));
-        set("dead-letter-routing-key", json!(dead_letter_name(queue)));
-        if type_ == Some(QueueType::Quorum) {
-            set("dead-letter-strategy", json!("at-least-once"));
-            // At-least-once dead-lettering requires this overflow mode.
-            set("overflow", json!("reject-publish"));
-        }
-        if let Some(after) = dead_letters.after {
-            // The limit is the number of failures that a message survives.
-            set("delivery-limit", json!(after.saturating_sub(1)));
-        }
+        definition.extend(dead_letter_keys(
+            &dead_letter_name(queue),
+            type_ == Some(QueueType::Quorum),
+            dead_letters.after,
+        ));
+    }
+    if let Some(backoff) = &queue.settings.backoff {
+        definition.extend(backoff_keys(backoff.min_millis(), backoff.max_millis()));
     }
     definition.extend(fairness_and_limits(&queue.settings));
     definition.extend(queue.settings.policy.clone());
@@ -179,23 +174,6 @@ fn fairness_and_limits(settings: &QueueSettings) -> Arguments {
     keys
 }
 
-/// Pattern of the policy of the queue `name`.
-pub(crate) fn policy_pattern(name: &str) -> String {
-    format!("^{}$", escaped(name))
-}
-
-/// A regular expression that matches `name` literally.
-pub(crate) fn escaped(name: &str) -> String {
-    let mut pattern = String::with_capacity(name.len());
-    for character in name.chars() {
-        if r"\.+*?()|[]{}^$".contains(character) {
-            pattern.push('\\');
-        }
-        pattern.push(character);
-    }
-    pattern
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -228,6 +206,21 @@ mod tests {
         assert_eq!(topology["policies"][0]["definition"], definition);
         let binding = json!({"vhost": "/", "source": "x", "destination": "a.b", "destinationType": "queue", "routingKey": "k"});
         assert_eq!(topology["bindings"], json!([binding]));
+    }
+
+    #[test]
+    fn backoff_becomes_a_policy_with_defaults() {
+        let topology = expand(json!({"queues": [
+            {"name": "a", "type": "quorum", "backoff": {}},
+            {"name": "b", "type": "quorum", "backoff": {"min": "1m30s", "max": "1h"}},
+        ]}));
+        for (index, min, max) in [(0, 1_000, 300_000), (1, 90_000, 3_600_000)] {
+            let definition = json!({
+                "delayed-retry-type": "failed", "delayed-retry-backoff": "exponential",
+                "delayed-retry-min": min, "delayed-retry-max": max,
+            });
+            assert_eq!(topology["policies"][index]["definition"], definition);
+        }
     }
 
     #[test]

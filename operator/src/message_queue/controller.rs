@@ -142,7 +142,8 @@ pub async fn run(options: ControllerOptions, synced: impl FnOnce() + Send, shutd
             declarations: Arc::new(DeclarationTasks::new(client.clone(), changed.clone())),
             scaling: Arc::new(
                 ScalingTasks::new(client.clone(), changed.clone(), metrics.consumers.clone())
-                    .with_claims(claims),
+                    .with_claims(claims)
+                    .with_job_role(settings.job_role.clone()),
             ),
             shared_brokers,
             token_reviews,

@@ -211,10 +211,14 @@ fn scale_event(change: &ScaleChange) -> Event {
         to,
         reason,
     } = change;
-    let note = format!(
-        "scaled {target} from {from} to {to} for the consumer {consumer}: {}",
-        reason.as_str()
-    );
+    let note = if *reason == warren_autoscaler::Reason::JobPerMessage {
+        let started = to.saturating_sub(*from);
+        let jobs = if started == 1 { "Job" } else { "Jobs" };
+        format!("started {started} {jobs} from {target} for the consumer {consumer}")
+    } else {
+        let reason = reason.as_str();
+        format!("scaled {target} from {from} to {to} for the consumer {consumer}: {reason}")
+    };
     normal(EventReason::Scaled, &note)
 }
 

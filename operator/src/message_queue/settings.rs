@@ -1,5 +1,7 @@
 //! Settings of the operator that apply to all MessageQueues.
 
+use crate::scaling::JobRole;
+
 /// Settings that apply to all MessageQueues.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -19,4 +21,6 @@ pub struct Settings {
     pub uses_ipv6: bool,
     /// URL of the page with the alert runbooks.
     pub runbook_url: Option<String>,
+    /// The role that lets the operator start Jobs in a namespace.
+    pub job_role: JobRole,
 }

@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::ResourceRequirements;
 use crate::message_queue::settings::Settings;
 use crate::platform::leader::LeaseName;
 use crate::platform::logging::LogFormat;
+use crate::scaling::JobRole;
 use warren_crds::names::FIELD_MANAGER;
 
 /// Port of health checks and metrics.
@@ -70,6 +71,24 @@ pub struct Config {
     /// subjects. Default: none, so pods cannot log in with their ServiceAccount.
     #[arg(long, env = "WARREN_TOKEN_REVIEW_BINDING", value_name = "NAME")]
     pub(crate) token_review_binding: Option<String>,
+
+    /// ClusterRole that lets the operator start Jobs. The status tells users to bind it in their namespace.
+    #[arg(
+        long,
+        env = "WARREN_JOB_ROLE",
+        value_name = "NAME",
+        default_value = "warren-jobs"
+    )]
+    pub(crate) job_role: String,
+
+    /// ServiceAccount of the operator, to which users bind that role.
+    #[arg(
+        long,
+        env = "WARREN_SERVICE_ACCOUNT",
+        value_name = "NAMESPACE:NAME",
+        default_value = "warren:warren"
+    )]
+    pub(crate) service_account: String,
 
     /// Name of this installation. No other operator in the cluster may have it. Default: the Lease, or else the namespace.
     #[arg(long, env = "WARREN_NAME", value_name = "NAME")]
@@ -142,6 +161,10 @@ impl Config {
             has_assigned_ids,
             uses_ipv6: uses_ipv6(),
             runbook_url: self.runbook_url.clone(),
+            job_role: JobRole {
+                cluster_role: self.job_role.clone(),
+                service_account: self.service_account.clone(),
+            },
         }
     }
 }

@@ -175,6 +175,7 @@ impl Operator {
             scopes: self.scopes.clone(),
             brokers: brokers.clone(),
             claims: claims.clone(),
+            job_role: settings.job_role.clone(),
             metrics: self.metrics.clone(),
             recorder: self.recorder.clone(),
         });

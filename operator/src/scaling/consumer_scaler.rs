@@ -6,31 +6,30 @@
 //! Scale-out is immediate, while scale-in waits for the surplus pods to go idle. Scaling and draining retry separately, so a
 //! failing drain never blocks a scale-out.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval};
-use tracing::{info, warn};
+use tracing::warn;
 
 use super::ConsumerRef;
 use super::drains::{Drains, ScaledQueues, consuming_pods};
-use super::listener::{Clock, Load, RETRY_DELAY_MAX, ScalerInput, SharedLoad};
+use super::listener::{Clock, RETRY_DELAY_MAX, ScalerInput, SharedLoad};
 use super::pod_watch::PodWatch;
 use super::pods::{has_several_owners, started_pods};
 use super::protection::Protection;
-use super::report::{PublishedReport, REPORTED_FAILURES, Report, message, shortened};
+use super::publisher::{Publisher, State};
+use super::report::{REPORTED_FAILURES, message};
 use super::scale::TargetScale;
-use super::target_claims::Claim;
+use super::target_claims::{Claim, HANDOVER_TIME};
 use super::tasks::{ScaleChange, ScalingContext, SharedOutput};
 use crate::platform::api_server::error_message;
 use crate::platform::backoff::Retry;
 use warren_autoscaler::Reason;
 use warren_autoscaler::Statistics;
-use warren_autoscaler::{DesiredReplicas, STATISTICS_AGE_MAX_MS};
-use warren_autoscaler::{Entry, Workload};
+use warren_autoscaler::{DesiredReplicas, Workload};
 use warren_autoscaler::{PodFacts, warnings};
 use warren_client::BrokerApi;
 use warren_crds::Target;
@@ -38,23 +37,14 @@ use warren_crds::Target;
 /// Time between two decisions without new statistics.
 const PERIOD: Duration = Duration::from_secs(2);
 
-/// Cap on scale changes awaiting an Event. They pile up while the API server rejects status updates.
-const CHANGES_MAX: usize = 64;
-
-/// How long a target's previous scaler gets to exit before we report a conflict.
-const HANDOVER_TIME: Duration = Duration::from_secs(3);
-
 /// Time between two checks of a rollout's progress deadline.
 const ROLLOUT_CHECK_PERIOD: Duration = Duration::from_secs(10);
-
-/// Time that the operator or the first worker has to declare the queues of a new workload.
-const DECLARATION_TIME: Duration = Duration::from_secs(60);
 
 pub(super) struct ConsumerScaler {
     context: ScalingContext,
     /// The first entry of the workload.
     consumer: ConsumerRef,
-    output: SharedOutput,
+    publisher: Publisher,
     load: Arc<SharedLoad>,
     clock: Clock,
     claim: Option<Claim>,
@@ -62,10 +52,6 @@ pub(super) struct ConsumerScaler {
     recommended: u32,
     pod_facts: PodFacts,
     started: Instant,
-    /// When the broker first reported a missing queue.
-    first_missing_queue: Option<Instant>,
-    /// The reports in the status, by entry.
-    published: HashMap<String, PublishedReport>,
     retry: Retry,
 }
 
@@ -106,17 +92,15 @@ impl ConsumerScaler {
         clock: Clock,
     ) -> Self {
         Self {
+            publisher: Publisher::new(context.clone(), consumer.queue.clone(), output),
             context,
             consumer,
-            output,
             load,
             clock,
             claim: None,
             recommended: 0,
             pod_facts: PodFacts::default(),
             started: Instant::now(),
-            first_missing_queue: None,
-            published: HashMap::new(),
             retry: Retry::at_least_every(RETRY_DELAY_MAX),
         }
     }
@@ -260,7 +244,10 @@ impl ConsumerScaler {
                 to: replicas,
                 reason: desired.reason,
             };
-            self.record_change(workload, change);
+            if replicas > current.replicas {
+                self.record_scale_up();
+            }
+            self.publisher.record_change(workload, change);
         }
         if scale.is_contested() && !desired.reason.is_problem() {
             desired.reason = Reason::TargetContested;
@@ -391,29 +378,6 @@ impl ConsumerScaler {
         }
     }
 
-    /// Records a change for logs, metrics and Events.
-    fn record_change(&self, workload: &Workload, change: ScaleChange) {
-        let ScaleChange {
-            target,
-            from,
-            to,
-            reason,
-            ..
-        } = &change;
-        if to > from {
-            self.record_scale_up();
-        }
-        info!(object = %self.consumer.queue, workload = target, from, to, ?reason, "scaled the target");
-        for entry in &workload.entries {
-            let metrics = &self.context.metrics;
-            metrics.record_scale(&self.reference(entry), *from, *to);
-        }
-        let mut output = self.output.lock();
-        if output.changes.len() < CHANGES_MAX {
-            output.changes.push(change);
-        }
-    }
-
     fn decide(&self, workload: &Workload, current: u32) -> DesiredReplicas {
         let demand = &mut self.load.lock().demand;
         demand.desired_replicas(workload, current, self.clock.now_ms())
@@ -430,8 +394,7 @@ impl ConsumerScaler {
         self.load.lock().demand.record_scale_up(now_ms);
     }
 
-    /// Publishes the state of each entry as metrics, and also in the status if it has changed enough. `detail` is
-    /// an error of the API server or the holder of the target.
+    /// Publishes the workload's state. `detail` is an error of the API server or the holder of the target.
     fn publish(
         &mut self,
         workload: &Workload,
@@ -439,8 +402,7 @@ impl ConsumerScaler {
         mut desired: DesiredReplicas,
         detail: Option<&str>,
     ) {
-        let shared = Arc::clone(&self.load);
-        let load = shared.lock();
+        let load = self.load.lock();
         let now_ms = self.clock.now_ms();
         let mut queue = None;
         if let Some(problem) = load.demand.problem(workload, now_ms)
@@ -453,57 +415,13 @@ impl ConsumerScaler {
             Reason::StatisticsMissing => load.error.as_deref(),
             _ => detail,
         };
-        let mut message = message(workload, desired.reason, queue.as_ref(), detail);
-        if desired.reason == Reason::QueueMissing {
-            let since = self.first_missing_queue.get_or_insert_with(Instant::now);
-            if since.elapsed() < DECLARATION_TIME {
-                message = None;
-            }
-        }
-        let mut warnings = warnings(&load.demand, workload, &self.pod_facts);
-        for warning in &mut warnings {
-            warning.message = shortened(std::mem::take(&mut warning.message));
-        }
-        for entry in &workload.entries {
-            let only_queue = entry.only_queue();
-            let report = Report {
-                target: workload.target.clone(),
-                rule: entry.rule,
-                current,
-                desired,
-                traffic: load.demand.traffic(entry, now_ms),
-                pod_rate: only_queue.and_then(|queue| load.demand.pod_rate(queue)),
-                message: message.clone(),
-                warnings: warnings.clone(),
-            };
-            if self.is_status_due(entry, &report) {
-                let status = report.status(&entry.name);
-                self.output.set_status(status, queue_names(&load, entry));
-                let published = PublishedReport::new(report.clone(), Instant::now());
-                self.published.insert(entry.name.clone(), published);
-                // The receiver is dropped on shutdown.
-                let _ = self.context.changed.send(self.consumer.queue.object_ref());
-            }
-            self.context.metrics.record(&self.reference(entry), report);
-        }
-    }
-
-    /// Returns whether `report` must replace the status of an entry. Right after the start, statistics may still be on their way.
-    fn is_status_due(&self, entry: &Entry, report: &Report) -> bool {
-        match self.published.get(&entry.name) {
-            Some(published) => published.is_outdated_by(report, Instant::now()),
-            None if report.desired.reason == Reason::StatisticsMissing => {
-                self.started.elapsed().as_millis() > STATISTICS_AGE_MAX_MS.into()
-            }
-            None => true,
-        }
-    }
-
-    fn reference(&self, entry: &Entry) -> ConsumerRef {
-        ConsumerRef {
-            queue: self.consumer.queue.clone(),
-            name: entry.name.clone(),
-        }
+        let state = State {
+            current,
+            desired,
+            message: message(workload, desired.reason, queue.as_ref(), detail),
+            warnings: warnings(&load.demand, workload, &self.pod_facts),
+        };
+        self.publisher.publish(workload, &load, state, now_ms);
     }
 }
 
@@ -513,13 +431,4 @@ async fn pods_changed(target: Option<&mut ScaledTarget>) {
         Some(target) => target.pods.changed().await,
         None => std::future::pending().await,
     }
-}
-
-/// The names of an entry's queues, or its names and patterns if none of them exists.
-fn queue_names(load: &Load, entry: &Entry) -> Vec<String> {
-    let names = load.demand.queue_names(entry);
-    if names.is_empty() {
-        return entry.selectors.iter().map(|it| it.text.clone()).collect();
-    }
-    names
 }

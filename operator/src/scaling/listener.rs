@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::ConsumerRef;
 use super::broker_report::report_changes;
 use super::consumer_scaler::ConsumerScaler;
+use super::jobs::JobStarter;
 use super::statistics_streams::{Queues, UPDATES};
 use super::tasks::{ScalingContext, ScalingSpec, SharedOutput};
 use warren_autoscaler::Demand;
@@ -190,15 +191,17 @@ impl Listener {
             queue: self.queue.clone(),
             name: name.clone(),
         };
-        let scaler = ConsumerScaler::new(
-            self.context.clone(),
-            consumer,
-            self.output.clone(),
-            Arc::clone(&load),
-            self.clock,
-        );
+        let (context, output, clock) = (&self.context, &self.output, self.clock);
+        let jobs = JobStarter::new(context, &consumer, &input.workload, output, &load, clock);
         let (input, inputs) = watch::channel(input);
-        tasks.spawn(scaler.recommending(recommended).run(inputs));
+        if let Some(jobs) = jobs {
+            tasks.spawn(jobs.run(inputs));
+        } else {
+            let load = Arc::clone(&load);
+            let scaler =
+                ConsumerScaler::new(context.clone(), consumer, output.clone(), load, clock);
+            tasks.spawn(scaler.recommending(recommended).run(inputs));
+        }
         self.scalers.insert(name, ScalerHandle { input, load });
     }
 

@@ -102,8 +102,9 @@ impl PublishedReport {
     pub(super) fn is_outdated_by(&self, report: &Report, now: Instant) -> bool {
         let age = now.duration_since(self.at);
         let has_work = report.has_work() || self.report.has_work();
-        let has_changed =
-            self.report.desired != report.desired || self.report.depth() != report.depth();
+        let has_changed = self.report.desired != report.desired
+            || self.report.depth() != report.depth()
+            || self.report.message != report.message;
         report.has_urgent_change(&self.report)
             || (has_changed && age >= DEPTH_PERIOD)
             || (has_work && age >= STATISTICS_PERIOD)

@@ -2,9 +2,13 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use super::ConsumerRef;
 use warren_crds::Target;
+
+/// How long a target's previous scaler gets to exit before we report a conflict.
+pub(super) const HANDOVER_TIME: Duration = Duration::from_secs(3);
 
 /// A target in its namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -81,6 +81,7 @@ pub(crate) async fn run(options: TenantsOptions) {
     let metrics = options.metrics.consumers.clone();
     let scaling = ScalingTasks::new(options.client.clone(), trigger.clone(), metrics)
         .with_claims(options.claims.clone())
+        .with_job_role(options.job_role.clone())
         .without_reports();
     let context = Arc::new(Context {
         options: options.clone(),

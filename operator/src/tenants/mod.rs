@@ -38,7 +38,7 @@ use crate::declarations::sync::namespace::MessageStore;
 use crate::message_queue::shared_brokers::{SharedBroker, SharedBrokers};
 use crate::metrics::Metrics;
 use crate::platform::scope::Scope;
-use crate::scaling::Claims;
+use crate::scaling::{Claims, JobRole};
 pub(crate) use controller::run;
 use placement::Migration;
 use warren_crds::names::MessageQueueKey;
@@ -55,6 +55,8 @@ pub(crate) struct TenantsOptions {
     pub(crate) brokers: SharedBrokers,
     /// Targets that the consumers of all MessageQueues and Queues scale.
     pub(crate) claims: Claims,
+    /// The role that lets the operator start Jobs in a namespace.
+    pub(crate) job_role: JobRole,
     /// Metrics of the operator.
     pub(crate) metrics: Arc<Metrics>,
     /// Publisher of Events.

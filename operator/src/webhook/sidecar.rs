@@ -2,11 +2,20 @@
 
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 const CONTAINER: &str = "warren";
 const VOLUME: &str = "warren-sidecar";
 const COMMAND: &str = "/warren-sidecar";
+
+/// A container with this command gets the program from the sidecar, which copies it into [`WORKER_VOLUME`].
+const WORKER_COMMAND: &str = "/warren/work";
+const WORKER_VOLUME: &str = "warren-bin";
+/// Where workers mount [`WORKER_VOLUME`].
+const WORKER_DIRECTORY: &str = "/warren";
+/// Where the sidecar mounts [`WORKER_VOLUME`].
+const INSTALL_DIRECTORY: &str = "/run/warren-bin";
 
 /// The unprivileged user of the sidecar's image.
 const NONROOT_ID: i64 = 65532;
@@ -50,12 +59,25 @@ struct Annotations {
     vhost: Option<String>,
     #[serde(rename = "warrenmq.dev/accept-timeout")]
     accept_timeout: Option<String>,
+    #[serde(rename = "warrenmq.dev/queue")]
+    queue: Option<String>,
+    #[serde(rename = "warrenmq.dev/port")]
+    port: Option<String>,
+    #[serde(rename = "warrenmq.dev/path")]
+    path: Option<String>,
+    #[serde(rename = "warrenmq.dev/concurrency")]
+    concurrency: Option<String>,
+    #[serde(rename = "warrenmq.dev/timeout")]
+    timeout: Option<String>,
+    #[serde(rename = "warrenmq.dev/allow-no-dead-letters")]
+    allow_no_dead_letters: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct PodSpec {
     init_containers: Vec<Container>,
+    containers: Vec<Container>,
     volumes: Vec<Named>,
     image_pull_secrets: Vec<Named>,
     security_context: SecurityContext,
@@ -67,7 +89,17 @@ struct Container {
     name: String,
     #[serde(default)]
     command: Vec<String>,
+    #[serde(default)]
+    args: Vec<IgnoredAny>,
+    #[serde(default)]
+    volume_mounts: Vec<Mount>,
     restart_policy: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Mount {
+    mount_path: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -94,7 +126,10 @@ impl Sidecar {
         } else {
             format!("{queue}.{namespace}.svc")
         };
-        let mut patch = Vec::new();
+        // Patch the workers first, because inserting the sidecar shifts the indexes of the init containers.
+        let mut patch = mount_worker("initContainers", &pod.spec.init_containers);
+        patch.extend(mount_worker("containers", &pod.spec.containers));
+        let runs_worker = pod.spec.runs_worker();
         let containers = &pod.spec.init_containers;
         let mut indexed = containers.iter().enumerate();
         match indexed.find(|(_, it)| it.name == CONTAINER) {
@@ -105,15 +140,29 @@ impl Sidecar {
                 let flags = pod.metadata.annotations.flags(&queue, namespace);
                 // The sidecar comes first, so that init containers can use it too.
                 patch.push(add("initContainers/0", self.container(pod, &host, flags)));
+                if runs_worker {
+                    patch.push(add("initContainers/0/args/-", install_flag()));
+                    patch.push(add("initContainers/0/volumeMounts/-", install_mount()));
+                }
             }
-            // Webhooks that were built for Kubernetes before 1.28 remove `restartPolicy`.
-            Some((index, own)) if own.is_sidecar() && own.restart_policy.is_none() => {
-                let path = format!("initContainers/{index}/restartPolicy");
-                patch.push(add(&path, json!("Always")));
+            Some((index, own)) if own.runs(COMMAND) => {
+                let path = |field| format!("initContainers/{index}/{field}");
+                // Webhooks that were built for Kubernetes before 1.28 remove `restartPolicy`.
+                if own.restart_policy.is_none() {
+                    patch.push(add(&path("restartPolicy"), json!("Always")));
+                }
+                if runs_worker && !own.mounts(INSTALL_DIRECTORY) {
+                    let mounts = &own.volume_mounts;
+                    patch.push(append(&path("args"), &own.args, install_flag()));
+                    patch.push(append(&path("volumeMounts"), mounts, install_mount()));
+                }
             }
             Some(_) => {}
         }
-        let volumes = vec![volume(&queue, &host)];
+        let mut volumes = vec![volume(&queue, &host)];
+        if runs_worker {
+            volumes.push(json!({"name": WORKER_VOLUME, "emptyDir": {}}));
+        }
         patch.extend(append_missing("volumes", &pod.spec.volumes, volumes));
         let secrets = self.pull_secrets.iter().map(|name| json!({ "name": name }));
         let present = &pod.spec.image_pull_secrets;
@@ -136,6 +185,7 @@ impl Sidecar {
             "args": arguments,
             "env": [{"name": "WARREN_POD_NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}],
             "startupProbe": {"exec": {"command": [COMMAND, "--ready"]}, "periodSeconds": 1, "failureThreshold": 120},
+            "terminationMessagePolicy": "FallbackToLogsOnError",
             "resources": self.resources,
             "securityContext": {
                 "runAsNonRoot": true,
@@ -154,9 +204,20 @@ impl Sidecar {
     }
 }
 
+impl PodSpec {
+    fn runs_worker(&self) -> bool {
+        let mut containers = self.init_containers.iter().chain(&self.containers);
+        containers.any(|container| container.runs(WORKER_COMMAND))
+    }
+}
+
 impl Container {
-    fn is_sidecar(&self) -> bool {
-        self.command.first().is_some_and(|it| it == COMMAND)
+    fn runs(&self, program: &str) -> bool {
+        self.command.first().is_some_and(|it| it == program)
+    }
+
+    fn mounts(&self, path: &str) -> bool {
+        self.volume_mounts.iter().any(|it| it.mount_path == path)
     }
 }
 
@@ -178,6 +239,15 @@ impl Annotations {
         let values = [
             ("vhost", self.vhost.as_deref().or(default_vhost)),
             ("accept-timeout", self.accept_timeout.as_deref()),
+            ("queue", self.queue.as_deref()),
+            ("port", self.port.as_deref()),
+            ("path", self.path.as_deref()),
+            ("concurrency", self.concurrency.as_deref()),
+            ("timeout", self.timeout.as_deref()),
+            (
+                "allow-no-dead-letters",
+                self.allow_no_dead_letters.as_deref(),
+            ),
         ];
         values
             .into_iter()
@@ -191,6 +261,37 @@ fn volume(queue: &str, host: &str) -> Value {
     let token = json!({"path": "token", "audience": host, "expirationSeconds": 3600});
     let ca = json!({"name": format!("{queue}-ca"), "optional": true});
     json!({"name": VOLUME, "projected": {"sources": [{"serviceAccountToken": token}, {"configMap": ca}]}})
+}
+
+fn install_flag() -> Value {
+    json!(format!("--install={INSTALL_DIRECTORY}"))
+}
+
+fn install_mount() -> Value {
+    json!({"name": WORKER_VOLUME, "mountPath": INSTALL_DIRECTORY})
+}
+
+/// Returns the operations that mount the worker's program in those `containers` that run it. `list` is their field in the spec.
+fn mount_worker(list: &str, containers: &[Container]) -> Vec<Value> {
+    let mut patch = Vec::new();
+    for (index, container) in containers.iter().enumerate() {
+        if container.runs(WORKER_COMMAND) && !container.mounts(WORKER_DIRECTORY) {
+            let path = format!("{list}/{index}/volumeMounts");
+            let mount =
+                json!({"name": WORKER_VOLUME, "mountPath": WORKER_DIRECTORY, "readOnly": true});
+            patch.push(append(&path, &container.volume_mounts, mount));
+        }
+    }
+    patch
+}
+
+/// Returns the operation that appends `item` to the list at `path`, or creates the list if nothing is `present`.
+fn append<T>(path: &str, present: &[T], item: Value) -> Value {
+    if present.is_empty() {
+        add(path, Value::Array(vec![item]))
+    } else {
+        add(&format!("{path}/-"), item)
+    }
 }
 
 /// Returns the operations that append `items` to a list in the pod's spec, except those whose names are `present`.

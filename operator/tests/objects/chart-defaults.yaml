@@ -219,6 +219,28 @@ rules:
   - apiGroups: [warrenmq.dev]
     resources: [messagequeues, messagequeues/scale, queues, queueaccesses, migrations]
     verbs: [create, update, patch, delete, deletecollection]
+---
+# Source: warren/templates/userroles.yaml
+# Lets the operator start a Job per message. A Job can use any ServiceAccount and Secret of its namespace, so the chart binds
+# this role nowhere. Owners of namespaces that want Jobs bind it there.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: warren-jobs
+  labels:
+    app.kubernetes.io/name: warren-operator
+    app.kubernetes.io/instance: warren
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: warren-0.1.0
+rules:
+  - apiGroups: [batch]
+    resources: [cronjobs]
+    verbs: [get]
+  - apiGroups: [batch]
+    resources: [jobs]
+    verbs: [list, create]
 
 ---
 # Source: warren/templates/rbac.yaml
@@ -406,6 +428,10 @@ spec:
               value: "warrenmq/broker:0.1.0"
             - name: WARREN_NAMESPACE
               value: "warren"
+            - name: WARREN_SERVICE_ACCOUNT
+              value: "warren:warren"
+            - name: WARREN_JOB_ROLE
+              value: warren-jobs
             - name: WARREN_CLUSTER_DOMAIN
               value: "cluster.local"
             - name: WARREN_NAME
@@ -517,11 +543,16 @@ spec:
     # Kubernetes replaces $(NAME) in arguments by a variable, and $$ by a dollar sign.
     - name: flags
       expression: |-
-        ['vhost', 'accept-timeout'].filter(flag, 'warrenmq.dev/' + flag in variables.annotations)
+        ['vhost', 'accept-timeout', 'queue', 'port', 'path', 'concurrency', 'timeout', 'allow-no-dead-letters']
+          .filter(flag, 'warrenmq.dev/' + flag in variables.annotations)
           .map(flag, '--' + flag + '=' + variables.annotations['warrenmq.dev/' + flag].replace('$', '$$'))
     # The image has an unprivileged user. A pod that runs as root would override it.
     - name: user
       expression: "object.spec.?securityContext.?runAsUser.orValue(1) == 0 ? optional.of(65532) : optional.none()"
+    - name: runsWorker
+      expression: |-
+        object.spec.?containers.orValue([]).exists(container, container.?command[?0].orValue('') == '/warren/work') ||
+          object.spec.?initContainers.orValue([]).exists(container, container.?command[?0].orValue('') == '/warren/work')
   mutations:
     - patchType: JSONPatch
       jsonPatch:
@@ -543,6 +574,7 @@ spec:
                 periodSeconds: 1,
                 failureThreshold: 120
               },
+              terminationMessagePolicy: "FallbackToLogsOnError",
               resources: Object.spec.initContainers.resources{
                 requests: {"cpu":"10m","memory":"16Mi"},
                 limits: {"memory":"64Mi"}
@@ -581,6 +613,57 @@ spec:
           object.spec.initContainers.transformList(index, container,
             container.name == 'warren' && container.?command[?0].orValue('') == '/warren-sidecar' && !has(container.restartPolicy),
             JSONPatch{op: "add", path: "/spec/initContainers/" + string(index) + "/restartPolicy", value: "Always"})
+    # The sidecar copies /warren/work into a shared volume, so that any image can run it.
+    - patchType: JSONPatch
+      jsonPatch:
+        expression: |-
+          !variables.runsWorker || object.spec.volumes.exists(volume, volume.name == 'warren-bin') ? [] :
+            [JSONPatch{op: "add", path: "/spec/volumes/-", value: Object.spec.volumes{
+              name: "warren-bin", emptyDir: Object.spec.volumes.emptyDir{}}}]
+    - patchType: JSONPatch
+      jsonPatch:
+        expression: |-
+          object.spec.initContainers.transformList(index, container,
+            variables.runsWorker && container.name == 'warren' && container.?command[?0].orValue('') == '/warren-sidecar' &&
+            !container.?volumeMounts.orValue([]).exists(mount, mount.mountPath == '/run/warren-bin'),
+            JSONPatch{op: "add", path: "/spec/initContainers/" + string(index) + "/args",
+              value: container.?args.orValue([]) + ["--install=/run/warren-bin"]})
+    - patchType: JSONPatch
+      jsonPatch:
+        expression: |-
+          object.spec.?initContainers.orValue([]).transformList(index, container,
+            variables.runsWorker && container.name == 'warren' && container.?command[?0].orValue('') == '/warren-sidecar' &&
+            !container.?volumeMounts.orValue([]).exists(mount, mount.mountPath == '/run/warren-bin') && !has(container.volumeMounts),
+            JSONPatch{op: "add", path: "/spec/initContainers/" + string(index) + "/volumeMounts", value: []}) +
+          object.spec.?initContainers.orValue([]).transformList(index, container,
+            variables.runsWorker && container.name == 'warren' && container.?command[?0].orValue('') == '/warren-sidecar' &&
+            !container.?volumeMounts.orValue([]).exists(mount, mount.mountPath == '/run/warren-bin'),
+            JSONPatch{op: "add", path: "/spec/initContainers/" + string(index) + "/volumeMounts/-",
+              value: Object.spec.initContainers.volumeMounts{name: "warren-bin", mountPath: "/run/warren-bin"}})
+    - patchType: JSONPatch
+      jsonPatch:
+        expression: |-
+          object.spec.?initContainers.orValue([]).transformList(index, container,
+            container.?command[?0].orValue('') == '/warren/work' &&
+            !container.?volumeMounts.orValue([]).exists(mount, mount.mountPath == '/warren') && !has(container.volumeMounts),
+            JSONPatch{op: "add", path: "/spec/initContainers/" + string(index) + "/volumeMounts", value: []}) +
+          object.spec.?initContainers.orValue([]).transformList(index, container,
+            container.?command[?0].orValue('') == '/warren/work' &&
+            !container.?volumeMounts.orValue([]).exists(mount, mount.mountPath == '/warren'),
+            JSONPatch{op: "add", path: "/spec/initContainers/" + string(index) + "/volumeMounts/-",
+              value: Object.spec.initContainers.volumeMounts{name: "warren-bin", mountPath: "/warren", readOnly: true}})
+    - patchType: JSONPatch
+      jsonPatch:
+        expression: |-
+          object.spec.?containers.orValue([]).transformList(index, container,
+            container.?command[?0].orValue('') == '/warren/work' &&
+            !container.?volumeMounts.orValue([]).exists(mount, mount.mountPath == '/warren') && !has(container.volumeMounts),
+            JSONPatch{op: "add", path: "/spec/containers/" + string(index) + "/volumeMounts", value: []}) +
+          object.spec.?containers.orValue([]).transformList(index, container,
+            container.?command[?0].orValue('') == '/warren/work' &&
+            !container.?volumeMounts.orValue([]).exists(mount, mount.mountPath == '/warren'),
+            JSONPatch{op: "add", path: "/spec/containers/" + string(index) + "/volumeMounts/-",
+              value: Object.spec.containers.volumeMounts{name: "warren-bin", mountPath: "/warren", readOnly: true}})
 ---
 # Source: warren/templates/sidecar.yaml
 apiVersion: admissionregistration.k8s.io/v1

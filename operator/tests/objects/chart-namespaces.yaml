@@ -377,6 +377,10 @@ spec:
               value: "warrenmq/broker:0.1.0"
             - name: WARREN_NAMESPACE
               value: "warren"
+            - name: WARREN_SERVICE_ACCOUNT
+              value: "warren:warren"
+            - name: WARREN_JOB_ROLE
+              value: warren-jobs
             - name: WARREN_CLUSTER_DOMAIN
               value: "cluster.local"
             - name: WARREN_NAME

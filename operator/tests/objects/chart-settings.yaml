@@ -114,6 +114,10 @@ spec:
               value: registry
             - name: WARREN_NAMESPACE
               value: "warren"
+            - name: WARREN_SERVICE_ACCOUNT
+              value: "warren:own"
+            - name: WARREN_JOB_ROLE
+              value: warren-jobs
             - name: WARREN_CLUSTER_DOMAIN
               value: "example.org"
             - name: WARREN_NAME

@@ -302,6 +302,10 @@ fn topology() -> Vec<(Value, &'static str)> {
             "deadLetters.after sets the delivery limit",
         ),
         (
+            json!({"queues": [{"name": "q", "backoff": {}}]}),
+            "backoff needs the type quorum: set the field type",
+        ),
+        (
             json!({"bindings": [{"source": "", "destination": "q"}]}),
             "spec.topology.bindings[0].source",
         ),
@@ -391,6 +395,33 @@ fn queue_limits() -> Vec<(Value, &'static str)> {
     ]
 }
 
+/// Invalid back-off settings of a queue, with their error messages.
+fn queue_backoffs() -> Vec<(Value, &'static str)> {
+    let quorum = |backoff: Value| json!({"type": "quorum", "backoff": backoff});
+    let time = "a back-off delay must be a time from 1s to 24h";
+    let order = "backoff.min must not exceed backoff.max";
+    let conflict = "backoff sets the retry delay";
+    vec![
+        (quorum(json!({"min": "0s"})), time),
+        (quorum(json!({"min": "500ms"})), time),
+        (quorum(json!({"max": "1d"})), time),
+        (quorum(json!({"min": "1m", "max": "59s"})), order),
+        (quorum(json!({"min": "6m"})), order),
+        (
+            json!({"type": "classic", "backoff": {}}),
+            "other queues do not delay retries",
+        ),
+        (
+            json!({"type": "quorum", "backoff": {}, "policy": {"delayed-retry-min": 5}}),
+            conflict,
+        ),
+        (
+            json!({"type": "quorum", "backoff": {}, "arguments": {"x-delayed-retry-max": 5}}),
+            conflict,
+        ),
+    ]
+}
+
 fn consumers() -> Vec<(Value, &'static str)> {
     let consumer = |more: Value| {
         let mut consumer = json!({"name": "c", "queue": "q", "maxReplicas": 2, "target": {"kind": "Deployment", "name": "d"}});
@@ -420,6 +451,10 @@ fn consumers() -> Vec<(Value, &'static str)> {
         (
             json!({"consumers": [{"name": "c", "queue": "q", "maxReplicas": 2, "depthPerReplica": 1, "paused": true}]}),
             "consumers: paused needs a target",
+        ),
+        (
+            json!({"consumers": [{"name": "c", "queues": ["q"], "maxReplicas": 2, "target": {"kind": "CronJob", "name": "c"}}]}),
+            "consumers: a Job takes its message from one queue",
         ),
         (
             consumer(json!({})),
@@ -573,7 +608,58 @@ async fn invalid_declarations_are_refused_with_a_reason() {
 }
 
 #[tokio::test]
-async fn fairness_keys_and_limits_are_validated_in_both_kinds() {
+async fn job_consumers_are_validated_in_both_kinds() {
+    let setup = TestNamespace::new("jobs").await;
+    let queues = setup.api::<NamespaceQueue>();
+    let parameters = PatchParams::apply("warren-tests");
+    let apply_both = async |fields: &Value| {
+        let mut consumer =
+            json!({"name": "c", "target": {"kind": "CronJob", "name": "c"}, "maxReplicas": 2});
+        for (field, value) in fields.as_object().unwrap() {
+            consumer[field] = value.clone();
+        }
+        let spec = json!({"messageQueue": {"name": "hello", "namespace": setup.namespace}, "consumers": [consumer]});
+        let object = json!({"apiVersion": "warrenmq.dev/v1alpha1", "kind": "Queue", "metadata": {"name": "q"}, "spec": spec});
+        let as_queue = queues.patch("q", &parameters, &Patch::Apply(object)).await;
+        consumer["queue"] = json!("q");
+        let as_entry = setup.apply("hello", json!({"consumers": [consumer]})).await;
+        [as_entry.map(drop), as_queue.map(drop)]
+    };
+    let no_effect = "a CronJob target starts one Job per message, so remove";
+    let target =
+        |version, kind| json!({"target": {"apiVersion": version, "kind": kind, "name": "c"}});
+    for (fields, sentence) in [
+        (json!({"depthPerReplica": 1}), no_effect),
+        (json!({"drainWithin": "5s"}), no_effect),
+        (json!({"minReplicas": 1}), no_effect),
+        (json!({"cooldown": "5s"}), no_effect),
+        (json!({"protectBusyPods": true}), no_effect),
+        (target("apps/v1", "CronJob"), "must be batch/v1"),
+        (
+            target("apps/v1", "Deployment"),
+            "set either depthPerReplica or drainWithin",
+        ),
+    ] {
+        for result in apply_both(&fields).await {
+            let refusal = result.expect_err(sentence).to_string();
+            assert!(refusal.contains(sentence), "{fields}: {refusal}");
+        }
+    }
+    for fields in [
+        json!({}),
+        json!({"paused": true, "minReplicas": 0}),
+        target("batch/v1", "CronJob"),
+    ] {
+        apply_both(&fields)
+            .await
+            .into_iter()
+            .for_each(Result::unwrap);
+    }
+    setup.end().await;
+}
+
+#[tokio::test]
+async fn fairness_keys_limits_and_backoff_are_validated_in_both_kinds() {
     let setup = TestNamespace::new("limits").await;
     let queues = setup.api::<NamespaceQueue>();
     let parameters = PatchParams::apply("warren-tests");
@@ -588,7 +674,7 @@ async fn fairness_keys_and_limits_are_validated_in_both_kinds() {
         let as_queue = queues.patch("q", &parameters, &Patch::Apply(object)).await;
         [in_topology.map(drop), as_queue.map(drop)]
     };
-    for (settings, sentence) in queue_limits() {
+    for (settings, sentence) in queue_limits().into_iter().chain(queue_backoffs()) {
         for result in apply_both(&settings).await {
             let refusal = result.expect_err(sentence).to_string();
             assert!(refusal.contains(sentence), "{settings}: {refusal}");
@@ -615,6 +701,8 @@ async fn fairness_keys_and_limits_are_validated_in_both_kinds() {
     for settings in [
         json!({"fairnessKey": key, "limits": limits}),
         json!({"fairnessKey": {"type": "RoutingKey"}, "limits": {"maxUnacked": 1}}),
+        json!({"type": "quorum", "backoff": {}}),
+        json!({"type": "quorum", "backoff": {"min": "1m30s", "max": "24h"}}),
         json!({}),
     ] {
         apply_both(&settings)

@@ -36,8 +36,8 @@ use warren_operator::message_queue::watch::Watches;
 use warren_operator::message_queue::watch::optional_apis::InstalledApis;
 use warren_operator::metrics::Metrics;
 use warren_operator::platform::scope::Scope;
-use warren_operator::scaling::Claims;
 use warren_operator::scaling::tasks::ScalingTasks;
+use warren_operator::scaling::{Claims, JobRole};
 
 use crate::kubernetes::{
     self, HANG, administrator, make_namespace, operator_client, remove_namespace, within,
@@ -257,6 +257,7 @@ fn settings() -> Settings {
         has_assigned_ids: false,
         uses_ipv6: false,
         runbook_url: None,
+        job_role: JobRole::default(),
     }
 }
 

@@ -7,7 +7,7 @@ use warren_testkit::command::output_of;
 use warren_testkit::kubernetes::KubernetesGuard;
 use warren_testkit::release::Release;
 
-use crate::{backup, recovery, shop, step, tenants, tutorials, with_kubernetes};
+use crate::{backup, jobs, recovery, shop, step, tenants, tutorials, with_kubernetes, workers};
 
 /// Cordons the node, so it needs a Kubernetes of its own.
 #[test]
@@ -48,6 +48,32 @@ fn working_shop_moves_to_another_message_queue() -> Result<()> {
 #[test]
 fn shop_survives_a_purge_a_lost_cluster_and_two_swaps() -> Result<()> {
     with_kubernetes(|kubernetes, _| tenants::check_disasters(kubernetes))
+}
+
+/// Needs Debian.
+#[test]
+fn script_and_function_run_each_job_once() -> Result<()> {
+    with_kubernetes(|kubernetes, _| workers::check(kubernetes))
+}
+
+/// Needs Debian.
+#[test]
+fn worker_tutorials_work_when_pasted() -> Result<()> {
+    with_kubernetes(|kubernetes, _| {
+        step("script", || tutorials::follow_script_worker(kubernetes))?;
+        step("HTTP", || tutorials::follow_http_worker(kubernetes))
+    })
+}
+
+#[test]
+fn each_message_starts_exactly_one_job() -> Result<()> {
+    with_kubernetes(|kubernetes, _| jobs::check_faults(kubernetes))
+}
+
+/// Needs Debian.
+#[test]
+fn job_tutorial_works_when_pasted() -> Result<()> {
+    with_kubernetes(|kubernetes, _| tutorials::follow_job_per_message(kubernetes))
 }
 
 #[test]

@@ -11,6 +11,7 @@ use warren_testkit::kubernetes::{Container, Kubernetes};
 
 use crate::ledger::Ledger;
 use crate::orders::{NAMESPACE, manifest, replicas, serving_pod};
+use crate::{step, workers};
 
 /// The MessageQueue for these programs.
 const QUEUE: &str = "local";
@@ -27,6 +28,9 @@ const STRANGER: Sidecar<'static> = Sidecar {
     ..WORKER
 };
 
+/// Queues for workers without an AMQP client.
+const WORKER_QUEUES: [&str; 2] = ["jobs-command", "jobs-http"];
+
 /// Messages that each run of `vanish.py` publishes.
 const MESSAGES: usize = 100;
 
@@ -37,11 +41,13 @@ fn apply(kubernetes: &Kubernetes) -> Result<()> {
         let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata});
         kubernetes.apply(&account.to_string())?;
     }
-    let right = json!({"configure": "^jobs$", "write": "^amq[.]default$", "read": "^jobs$"});
+    let right = json!({"configure": "^jobs$", "write": "^amq[.]default$", "read": "^jobs"});
+    let [command, http] = WORKER_QUEUES
+        .map(|name| json!({"name": name, "type": "quorum", "deadLetters": {"after": 1}}));
     let spec = json!({
         "storage": {"size": "1Gi", "deletionPolicy": "Delete"},
         "auth": {"serviceAccounts": [{"name": WORKER.account, "permissions": [right]}]},
-        "topology": {"queues": [{"name": "jobs"}]},
+        "topology": {"queues": [{"name": "jobs"}, command, http]},
     });
     kubernetes.apply(&manifest(QUEUE, spec)).map(drop)
 }
@@ -50,6 +56,9 @@ fn apply(kubernetes: &Kubernetes) -> Result<()> {
 pub(crate) fn check(kubernetes: &Kubernetes) -> Result<()> {
     apply(kubernetes)?;
     program_notices_no_restart_of_the_broker(kubernetes)?;
+    step("workers need no AMQP client", || {
+        workers::check_injection(kubernetes, WORKER, WORKER_QUEUES)
+    })?;
     undeclared_account_gets_the_reason(kubernetes)?;
     ended_programs_lose_nothing(kubernetes)?;
     kubectl(kubernetes, &["delete", "mq", QUEUE, TIMEOUT]).map(drop)

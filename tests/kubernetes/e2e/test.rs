@@ -5,6 +5,7 @@ mod availability;
 mod backup;
 mod company;
 mod consumers;
+mod jobs;
 mod ledger;
 mod long;
 mod migration;
@@ -21,6 +22,7 @@ mod stock_clients;
 mod tenants;
 mod tutorials;
 mod upgrade;
+mod workers;
 
 use std::time::Instant;
 
@@ -104,6 +106,7 @@ fn no_confirmed_message_is_lost_end_to_end() -> Result<()> {
                     })
                 }),
                 scope.spawn(|| step("a company's settings", || company::check(kubernetes))),
+                scope.spawn(|| step("each message gets a Job", || jobs::check(kubernetes))),
                 scope.spawn(|| step("replicas change", || replicas::check(kubernetes))),
                 scope.spawn(|| step("a cluster is recovered", || recovery::check(kubernetes))),
                 scope.spawn(|| consumers::check(kubernetes, SampleSizes::of_sample())),
@@ -136,12 +139,24 @@ fn several_replicas() -> Result<()> {
 
 #[test]
 #[ignore = "is a part of the test above"]
+fn job_for_each_message() -> Result<()> {
+    with_kubernetes(|kubernetes, _| step("each message gets a Job", || jobs::check(kubernetes)))
+}
+
+#[test]
+#[ignore = "is a part of the test above"]
 fn plugin_of_kubectl() -> Result<()> {
     with_kubernetes(|kubernetes, _| {
         let orders = Orders(kubernetes);
         orders.apply()?;
         step("kubectl warren", || plugin::check(orders))
     })
+}
+
+#[test]
+#[ignore = "is a part of the test above"]
+fn programs_use_localhost() -> Result<()> {
+    with_kubernetes(|kubernetes, _| step("programs use localhost", || sidecar::check(kubernetes)))
 }
 
 #[test]

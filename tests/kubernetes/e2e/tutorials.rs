@@ -5,8 +5,8 @@
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use warren_testkit::applications::celery_image;
 use warren_testkit::applications::client::python;
+use warren_testkit::applications::{python_image, shell_image};
 use warren_testkit::kubernetes::Kubernetes;
 use warren_testkit::machine::reserved_port::ReservedPort;
 use warren_testkit::tutorial::Tutorial;
@@ -29,16 +29,7 @@ pub(crate) fn follow_quickstart(kubernetes: &Kubernetes) -> Result<()> {
 
 pub(crate) fn follow_celery(kubernetes: &Kubernetes) -> Result<()> {
     let tutorial = Tutorial::read("celery")?.skip(&["docker ", "kind "])?;
-    let source = tempfile::tempdir()?;
-    tutorial.save_files(source.path())?;
-    let dockerfile = std::fs::read_to_string(source.path().join("Dockerfile"))?;
-    let celery = dockerfile
-        .split_whitespace()
-        .find(|word| word.starts_with("celery=="))
-        .context("the Dockerfile installs no Celery")?;
-    let archive = tempfile::NamedTempFile::new()?;
-    celery_image::write("tutorial/shop:1", celery, source.path(), archive.path())?;
-    kubernetes.load_image(archive.path())?;
+    load_python_image(kubernetes, &tutorial, "tutorial/shop:1")?;
     tutorial.follow(bash(kubernetes)?)
 }
 
@@ -46,6 +37,54 @@ pub(crate) fn follow_failover(kubernetes: &Kubernetes) -> Result<()> {
     Tutorial::read("failover")?
         .skip(&["kind "])?
         .follow(bash(kubernetes)?)
+}
+
+/// `system/clients` follows the section that runs without Kubernetes.
+pub(crate) fn follow_script_worker(kubernetes: &Kubernetes) -> Result<()> {
+    let archive = tempfile::NamedTempFile::new()?;
+    shell_image::write("busybox:1.37", archive.path())?;
+    kubernetes.load_image(archive.path())?;
+    let tutorial = Tutorial::read("script-worker")?.skip_sections(&[2])?;
+    await_dead_letter(tutorial, "mailer", "emails", "exit code 3")?.follow(bash(kubernetes)?)
+}
+
+pub(crate) fn follow_job_per_message(kubernetes: &Kubernetes) -> Result<()> {
+    let archive = tempfile::NamedTempFile::new()?;
+    shell_image::write("busybox:1.37", archive.path())?;
+    kubernetes.load_image(archive.path())?;
+    Tutorial::read("job-per-message")?.follow(bash(kubernetes)?)
+}
+
+pub(crate) fn follow_http_worker(kubernetes: &Kubernetes) -> Result<()> {
+    let tutorial = Tutorial::read("http-worker")?.skip(&["docker ", "kind "])?;
+    load_python_image(kubernetes, &tutorial, "tutorial/resize:1")?;
+    await_dead_letter(tutorial, "photos", "uploads", "HTTP 500")?.follow(bash(kubernetes)?)
+}
+
+/// Makes the tutorial wait until the dead letter shows `failure`. A reader is slow enough not to have to.
+fn await_dead_letter(
+    tutorial: Tutorial,
+    broker: &str,
+    queue: &str,
+    failure: &str,
+) -> Result<Tutorial> {
+    let show = format!("kubectl exec {broker}-0 -- /warren dead-letters {queue}.dead-letters");
+    let wait = format!("until {show} | grep -q '{failure}'; do sleep 1; done; {show}");
+    tutorial.replace(&show, &wait)
+}
+
+/// Builds an image with the tutorial's files and the package that its Dockerfile installs, and loads it as `name`.
+fn load_python_image(kubernetes: &Kubernetes, tutorial: &Tutorial, name: &str) -> Result<()> {
+    let source = tempfile::tempdir()?;
+    tutorial.save_files(source.path())?;
+    let dockerfile = std::fs::read_to_string(source.path().join("Dockerfile"))?;
+    let requirement = dockerfile
+        .lines()
+        .find_map(|line| line.strip_prefix("RUN pip install "))
+        .context("the Dockerfile installs no package")?;
+    let archive = tempfile::NamedTempFile::new()?;
+    python_image::write(name, requirement, source.path(), archive.path())?;
+    kubernetes.load_image(archive.path())
 }
 
 /// Returns a shell that finds kubectl and a Python with pika, and gives up after ten minutes.

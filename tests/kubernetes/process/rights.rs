@@ -1,7 +1,9 @@
 //! Limits of the operator's ServiceAccount: it may write the objects of MessageQueues, and no others.
 
 use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Secret, Service};
+use k8s_openapi::api::rbac::v1::RoleBinding;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, GroupVersionKind};
@@ -10,7 +12,9 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use warren_crds::NamespaceQueue;
 
-use crate::kubernetes::{administrator, define, make_namespace, operator_client, remove_namespace};
+use crate::kubernetes::{
+    administrator, define, make_namespace, operator_client, remove_namespace, within,
+};
 
 /// All objects of one MessageQueue, as the operator creates them.
 const OBJECTS: &str = include_str!("../../../operator/tests/objects/all-fields.yaml");
@@ -119,6 +123,31 @@ async fn queue_access_can_own_only_a_copy_of_a_ca() {
         assert_refused(what, result, "the Warren operator may write only");
     }
     remove_namespace(&clients.admin, &clients.namespace).await;
+}
+
+#[tokio::test]
+async fn operator_creates_jobs_only_where_its_role_is_bound() {
+    let (clients, others) = (
+        TwoClients::new("jobs").await,
+        TwoClients::new("no-jobs").await,
+    );
+    let pod = json!({"restartPolicy": "Never", "containers": [{"name": "a", "image": "any"}]});
+    let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "a"}, "spec": {"template": {"spec": pod}}});
+    let binding = json!({
+        "metadata": {"name": "warren-jobs"},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "warren-jobs"},
+        "subjects": [{"kind": "ServiceAccount", "name": "warren", "namespace": "warren"}],
+    });
+    clients.create::<RoleBinding>(binding).await;
+    // The authorizer learns of the binding a moment later.
+    within(async { while clients.try_create(job.clone()).await.is_err() {} }).await;
+    let elsewhere = others.try_create(job).await;
+    assert_refused("no binding", elsewhere, "cannot create resource");
+    let jobs = clients.as_operator::<Job>();
+    let deleted = jobs.delete("a", &DeleteParams::default()).await;
+    assert_refused("a deletion", discard(deleted), "cannot delete resource");
+    remove_namespace(&clients.admin, &clients.namespace).await;
+    remove_namespace(&others.admin, &others.namespace).await;
 }
 
 /// Defines a kind of another operator, with any fields.

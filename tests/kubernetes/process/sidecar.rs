@@ -200,6 +200,78 @@ async fn sidecar_is_first_and_follows_the_pod() {
 }
 
 #[tokio::test]
+async fn annotations_of_an_http_worker_become_flags() {
+    let setup = NamespaceWithPolicies::new("http").await;
+    let mut pod = labelled("orders", json!({}));
+    let settings = [
+        ("queue", "invoices"),
+        ("port", "9000"),
+        ("path", "/events"),
+        ("concurrency", "4"),
+        ("timeout", "5m"),
+        ("allow-no-dead-letters", "true"),
+    ];
+    for (name, value) in settings {
+        pod["metadata"]["annotations"][format!("warrenmq.dev/{name}")] = json!(value);
+    }
+    let spec = setup.create(&pod).await["spec"].take();
+    let sidecar = &spec["initContainers"][0];
+    let flags = settings.map(|(name, value)| format!("--{name}={value}"));
+    assert_eq!(sidecar["args"].as_array().unwrap()[2..], flags);
+    // `kubectl describe pod` then shows why the sidecar rejected a flag.
+    assert_eq!(sidecar["terminationMessagePolicy"], "FallbackToLogsOnError");
+    remove_namespace(&setup.admin, &setup.namespace).await;
+}
+
+#[tokio::test]
+async fn containers_that_run_the_worker_get_it_from_the_sidecar() {
+    let setup = NamespaceWithPolicies::new("work").await;
+    let command = ["/warren/work", "invoices", "--", "./send.sh"];
+    let cache = json!({"name": "cache", "mountPath": "/cache"});
+    let spec = json!({
+        "initContainers": [{"name": "first", "image": "worker", "command": command}],
+        "containers": [
+            {"name": "web", "image": "worker", "command": ["serve", "/warren/work"]},
+            {"name": "worker", "image": "worker", "command": command, "volumeMounts": [cache]},
+        ],
+        "volumes": [{"name": "cache", "emptyDir": {}}],
+    });
+    let spec = setup.create(&labelled("orders", spec)).await["spec"].take();
+    let sidecar = &spec["initContainers"][0];
+    assert_eq!(sidecar["args"][2], "--install=/run/warren-bin");
+    let writable = json!({"name": "warren-bin", "mountPath": "/run/warren-bin"});
+    assert_eq!(sidecar["volumeMounts"][1], writable);
+    let mount = json!({"name": "warren-bin", "mountPath": "/warren", "readOnly": true});
+    assert_eq!(spec["initContainers"][1]["volumeMounts"], json!([mount]));
+    assert_eq!(spec["containers"][0]["volumeMounts"], Value::Null);
+    assert_eq!(spec["containers"][1]["volumeMounts"], json!([cache, mount]));
+    let volume = json!({"name": "warren-bin", "emptyDir": {}});
+    assert_eq!(spec["volumes"][2], volume);
+
+    let copied = setup.create(&labelled("orders", spec.clone())).await;
+    assert_eq!(copied["spec"], spec);
+    remove_namespace(&setup.admin, &setup.namespace).await;
+}
+
+/// The user wrote the sidecar, or another webhook added the worker after the sidecar was injected.
+#[tokio::test]
+async fn existing_sidecar_installs_the_worker() {
+    let setup = NamespaceWithPolicies::new("own").await;
+    let injected = setup.create(&labelled("orders", json!({}))).await["spec"].take();
+    assert_eq!(injected["volumes"].as_array().unwrap().len(), 1);
+    let bare = json!({"name": "warren", "image": "broker", "restartPolicy": "Always", "command": ["/warren-sidecar"]});
+    for mut spec in [injected, json!({"initContainers": [bare]})] {
+        spec["containers"] =
+            json!([{"name": "worker", "image": "worker", "command": ["/warren/work"]}]);
+        let spec = setup.create(&labelled("orders", spec)).await["spec"].take();
+        let last = |field: &str| spec["initContainers"][0][field].as_array()?.last();
+        assert_eq!(last("args").unwrap(), "--install=/run/warren-bin");
+        assert_eq!(last("volumeMounts").unwrap()["name"], "warren-bin");
+    }
+    remove_namespace(&setup.admin, &setup.namespace).await;
+}
+
+#[tokio::test]
 async fn pod_that_cannot_have_the_sidecar_is_refused_with_a_remedy() {
     let setup = NamespaceWithPolicies::new("refused").await;
     for name in ["Orders", "", "1st", "a.b.c", "a.B", &"a".repeat(53)] {

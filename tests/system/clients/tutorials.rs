@@ -56,6 +56,13 @@ fn coming_from_rabbitmq() -> Result<()> {
     follow(&client::python()?, Tutorial::read("coming-from-rabbitmq")?)
 }
 
+/// The end-to-end tests follow the sections that need Kubernetes.
+#[test]
+fn script_worker() -> Result<()> {
+    let tutorial = Tutorial::read("script-worker")?.skip_sections(&[3, 4, 5])?;
+    follow(&client::python()?, tutorial)
+}
+
 #[test]
 fn fair_queues() -> Result<()> {
     // The limit holds nothing back at the instant when a delivery is due, so look until it does.

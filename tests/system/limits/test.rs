@@ -4,5 +4,6 @@
 mod cluster;
 mod fair_queues;
 mod half_open;
+mod http_delivery;
 mod memory;
 mod metrics;

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
+use warren_amqp::{Failure, ToServer};
 use warren_testkit::{Connection, HANG, to_queue, wait_until};
 
 use super::UiSession;
@@ -109,6 +110,24 @@ fn one_order_among_100_000_dead_letters_is_found_and_replayed() -> Result<()> {
     let replayed = orders.remove(87_654);
     ui.check_contents("orders", &[replayed])?;
     ui.check_contents("dead", &orders)?;
+    ui.check_console()
+}
+
+#[test]
+fn dead_letter_shows_why_its_last_attempt_failed() -> Result<()> {
+    let mut ui = UiSession::start()?;
+    ui.dead_letter("orders", &orders(2))?;
+    ui.client.publish(to_queue("orders"), true, b"poison")?;
+    ui.client.consume("orders", false, 1)?;
+    let job = ui.client.receive_message()?;
+    let fail = Failure::Signal(15).method(job.delivery_tag, false);
+    ui.client.send(1, ToServer::JobFail(fail))?;
+    wait_until(HANG, || Ok(ui.ready("dead")? == 3))?;
+    ui.go(DEAD_LETTERS)?;
+    ui.browser
+        .click_at("//td[@data-label = 'Last failure'][. = 'killed by signal 15']")?;
+    ui.browser
+        .wait_at("//dt[. = 'last failure']/following-sibling::dd[. = 'killed by signal 15']")?;
     ui.check_console()
 }
 

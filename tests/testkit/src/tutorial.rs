@@ -74,6 +74,22 @@ impl Tutorial {
         Ok(self)
     }
 
+    /// Skips the sections with these numbers, such as `## 2. Deploy it`, because another test follows them.
+    ///
+    /// # Errors
+    /// The page no longer contains such a section.
+    pub fn skip_sections(mut self, numbers: &[u32]) -> Result<Self> {
+        for number in numbers {
+            let (before, section) = self
+                .markdown
+                .split_once(&format!("\n## {number}. "))
+                .with_context(|| format!("the tutorial {} has no section {number}", self.name))?;
+            let end = section.find("\n## ").unwrap_or(section.len());
+            self.markdown = format!("{before}{}", &section[end..]);
+        }
+        Ok(self)
+    }
+
     /// Writes the files that the page tells the reader to save into `directory`.
     ///
     /// # Errors

@@ -8,6 +8,7 @@ use hyper::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 
 use super::names::ObjectName;
+use super::retries::Retries;
 use crate::error::{self, CONFLICT, CommandError};
 use crate::management_client::{ADMINISTRATOR, Call, MANAGEMENT, ManagementClient, encode};
 use crate::stdout;
@@ -17,11 +18,12 @@ Examples:
   warren create vhost shop
   warren create user app --vhost shop < password.txt
   warren create queue orders --vhost shop --type quorum --argument x-max-length=10000
+  warren create queue invoices --attempts 5 --backoff 1s..5m
   warren create exchange events --vhost shop --type topic
   warren create binding events orders --vhost shop --routing-key 'order.*'
   warren create policy retries --vhost shop --pattern '^orders$' --set delivery-limit=5";
 
-const PURPOSE: &str = "cannot create the object";
+pub(super) const PURPOSE: &str = "cannot create the object";
 
 /// The subcommands of `create`.
 #[derive(Debug, Subcommand)]
@@ -33,6 +35,8 @@ pub enum Create {
         /// Queue type. Default: the virtual host's default queue type.
         #[arg(long = "type", value_name = "TYPE", value_parser = ["classic", "quorum", "stream"])]
         kind: Option<String>,
+        #[command(flatten)]
+        retries: Retries,
         #[command(flatten)]
         arguments: Arguments,
         #[command(flatten)]
@@ -148,9 +152,13 @@ impl Create {
             Self::Queue {
                 target,
                 kind,
+                retries,
                 arguments,
                 client,
             } => {
+                if retries.attempts.is_some() {
+                    return retries.create_queue(client, target, kind.as_deref(), arguments);
+                }
                 let mut body = json!({"durable": true, "arguments": arguments.to_json()});
                 if let Some(kind) = kind {
                     body["arguments"]["x-queue-type"] = json!(kind);
@@ -183,7 +191,7 @@ impl Create {
     }
 }
 
-fn declare(
+pub(super) fn declare(
     client: &ManagementClient,
     object: ObjectName<'_>,
     body: &Value,
@@ -323,7 +331,10 @@ fn argument(text: &str) -> Result<(String, Value), &'static str> {
     Ok((name.to_owned(), value))
 }
 
-fn exists(client: &ManagementClient, object: ObjectName<'_>) -> Result<bool, CommandError> {
+pub(super) fn exists(
+    client: &ManagementClient,
+    object: ObjectName<'_>,
+) -> Result<bool, CommandError> {
     let path = object.path();
     let response = client.call_accepting(
         &Call::get(PURPOSE, &path, object.tags()),
@@ -332,7 +343,7 @@ fn exists(client: &ManagementClient, object: ObjectName<'_>) -> Result<bool, Com
     Ok(response.status().is_success())
 }
 
-fn put(
+pub(super) fn put(
     client: &ManagementClient,
     path: &str,
     body: &Value,

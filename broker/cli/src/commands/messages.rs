@@ -75,6 +75,12 @@ pub struct Publish {
     /// Add a header with a string value (repeatable).
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = selection::header)]
     headers: Vec<(String, String)>,
+    /// MIME type of the body, such as application/json.
+    #[arg(long, value_name = "TYPE")]
+    content_type: Option<String>,
+    /// ID by which logs and consumers can recognize the message.
+    #[arg(long, value_name = "ID")]
+    message_id: Option<String>,
     /// File containing the message body, or - for standard input.
     #[arg(default_value = "-")]
     file: PathBuf,
@@ -366,7 +372,11 @@ impl Publish {
             None => error::read(what, &self.file, "the message body, or use --body")?,
         };
         let routing_key = self.routing_key.as_deref().unwrap_or_default();
-        let mut properties = json!({"delivery_mode": 2});
+        let mut properties = json!({
+            "delivery_mode": 2,
+            "content_type": self.content_type,
+            "message_id": self.message_id,
+        });
         if !self.headers.is_empty() {
             let headers = self.headers.iter().cloned();
             let headers: Map<_, _> = headers.map(|(name, value)| (name, value.into())).collect();

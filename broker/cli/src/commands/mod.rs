@@ -17,6 +17,7 @@ mod moves;
 mod names;
 mod peek;
 pub(crate) mod relay;
+mod retries;
 mod selection;
 mod status;
 pub mod token;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use serde_json::{Value, json};
-use warren_contract::messages::PeekedMessage;
+use warren_contract::messages::{DeathGroup, PeekedMessage};
 
 use super::columns::ROUTING_KEY;
 use super::messages::{QueueName, REQUEST_MESSAGES};
@@ -37,6 +37,7 @@ const SHOWN_BYTES: u64 = 100;
 
 const POSITION: Column<'_> = Column::named("position", "place");
 const ID: Column<'_> = Column::new("id");
+const FAILURE: Column<'_> = Column::named("last-failure", "death.failure");
 const PAYLOAD: Column<'_> = Column::new("payload");
 
 const DEAD_LETTER_COLUMNS: &[Column<'_>] = &[
@@ -45,7 +46,6 @@ const DEAD_LETTER_COLUMNS: &[Column<'_>] = &[
     Column::named("source", "death.source"),
     Column::named("attempts", "death.attempts"),
     ID,
-    PAYLOAD,
 ];
 
 #[derive(Debug, Args)]
@@ -87,7 +87,6 @@ impl Peek {
                     ROUTING_KEY,
                     Column::new("redelivered"),
                     Column::named("size", "payload_bytes").shown_as(CellFormat::Bytes),
-                    PAYLOAD,
                 ];
                 message_table(&columns, &messages)
             }
@@ -96,7 +95,7 @@ impl Peek {
         Ok(self.finish(&ids, &messages)?)
     }
 
-    /// Prints the number of matching dead letters by reason and source, and then a page of them.
+    /// Prints the number of matching dead letters by reason, source and last failure, and then a page of them.
     pub(super) fn print_dead_letters(&self) -> anyhow::Result<()> {
         self.mention_older_messages()?;
         let matches = self.filter.find(&self.queue, &self.client, None)?;
@@ -104,7 +103,8 @@ impl Peek {
         let (total, counts) = if self.filter.has_ids() {
             let mut counts = BTreeMap::new();
             for death in messages.iter().filter_map(|it| it.death.clone()) {
-                *counts.entry((death.reason, death.source)).or_default() += 1;
+                let group = (death.reason, death.source, death.failure);
+                *counts.entry(group).or_default() += 1;
             }
             (messages.len(), counts)
         } else {
@@ -113,8 +113,13 @@ impl Peek {
         let mut counts = Vec::from_iter(counts);
         counts.sort_by_key(|(_, count)| Reverse(*count));
         let mut groups = Vec::new();
-        for ((reason, source), count) in counts {
-            groups.push(json!({"reason": reason, "source": source, "count": count}));
+        for ((reason, source, failure), count) in counts {
+            groups.push(json!(DeathGroup {
+                reason,
+                source,
+                failure,
+                count
+            }));
         }
         if self.output.format() == Format::Json {
             let report = json!({"apiVersion": "warren/v1", "total": total, "groups": groups, "messages": messages});
@@ -123,8 +128,11 @@ impl Peek {
         }
         let mut text = message_table(DEAD_LETTER_COLUMNS, &messages);
         if !groups.is_empty() {
-            let summary = table(&["count", "reason", "source"].map(Column::new), &groups);
-            text = format!("{summary}\n{text}");
+            let mut columns = Vec::from(["count", "reason", "source"].map(Column::new));
+            if groups.iter().any(|group| group.get("failure").is_some()) {
+                columns.push(Column::named(FAILURE.name, "failure"));
+            }
+            text = format!("{}\n{text}", table(&columns, &groups));
         }
         stdout::print(text.as_bytes())?;
         if messages.len() < total {
@@ -207,7 +215,14 @@ fn is_truncated(message: &PeekedMessage) -> bool {
     message.content.payload_bytes > SHOWN_BYTES
 }
 
+/// Returns a table with `columns`, then the last failure if any message has one, and then the payload.
 fn message_table(columns: &[Column<'_>], messages: &[PeekedMessage]) -> String {
+    let mut columns = columns.to_vec();
+    let mut deaths = messages.iter().filter_map(|it| it.death.as_ref());
+    if deaths.any(|death| death.failure.is_some()) {
+        columns.push(FAILURE);
+    }
+    columns.push(PAYLOAD);
     let row = |message: &PeekedMessage| {
         let mut payload = message.content.payload.clone();
         if message.content.payload_encoding == "base64" {
@@ -220,5 +235,5 @@ fn message_table(columns: &[Column<'_>], messages: &[PeekedMessage]) -> String {
         row["payload"] = payload.into();
         row
     };
-    table(columns, &messages.iter().map(row).collect::<Vec<Value>>())
+    table(&columns, &messages.iter().map(row).collect::<Vec<Value>>())
 }

@@ -84,8 +84,8 @@ pub(super) struct Matches {
     pub(super) groups: Groups,
 }
 
-/// The number of dead letters by reason and source queue.
-type Groups = BTreeMap<(DeathReason, String), u64>;
+/// The number of dead letters by reason, source queue and last failure.
+type Groups = BTreeMap<(DeathReason, String, Option<String>), u64>;
 
 impl Filter {
     pub(super) fn is_empty(&self) -> bool {
@@ -156,7 +156,8 @@ impl Filter {
         let mut scanned = 0;
         loop {
             for group in step.groups {
-                *groups.entry((group.reason, group.source)).or_default() += group.count;
+                let key = (group.reason, group.source, group.failure);
+                *groups.entry(key).or_default() += group.count;
             }
             step.ids.truncate(wanted);
             wanted -= step.ids.len();

@@ -37,7 +37,9 @@ impl Pause {
             let status = status.context(MISSING)?;
             if status.success() {
                 let consumer = &self.consumer;
-                let text = if paused {
+                let text = if paused && starts_only_jobs(object, entry) {
+                    format!("Paused '{consumer}'. No more Jobs start, but existing ones still process their message.\n")
+                } else if paused {
                     format!("Paused '{consumer}'. Its pods get no new messages, and stop once their jobs are done.\n")
                 } else {
                     format!("Resumed '{consumer}'.\n")
@@ -47,6 +49,14 @@ impl Pause {
             Ok(exit_code(status))
         })
     }
+}
+
+/// Returns whether the consumer called `entry`, or every consumer, starts a Job per message.
+fn starts_only_jobs(object: &Value, entry: Option<&str>) -> bool {
+    let consumers = object["spec"]["consumers"].as_array().into_iter().flatten();
+    consumers
+        .filter(|consumer| entry.is_none_or(|name| consumer["name"] == name))
+        .all(|consumer| consumer["target"]["kind"] == "CronJob")
 }
 
 /// Returns the JSON patch that sets `paused` in the consumer called `entry`, or in all consumers.

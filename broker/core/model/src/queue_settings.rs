@@ -28,7 +28,7 @@ use core::fmt;
 use core::num::NonZeroU32;
 use core::ops::Deref;
 
-use crate::stable_hash::hash_name;
+use crate::stable_hash::{hash_bytes, hash_name};
 
 /// How a queue behaves: either a type that clients can declare or an
 /// internal one.
@@ -88,16 +88,55 @@ impl DeadLettering {
     const ALL: [Self; 3] = [Self::None, Self::AtMostOnce, Self::AtLeastOnce];
 }
 
-/// Backoff before a returned message becomes ready again in a quorum queue (RabbitMQ 4.3). The
-/// delay is `min_millis` times the delivery count, capped at `max_millis`.
+/// How long a returned message waits before it becomes ready again in a quorum queue (RabbitMQ 4.3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RetryDelay {
     /// Which returned messages are delayed.
     pub retry_type: RetryType,
+    /// How the delay grows with the number of failed deliveries.
+    pub backoff: Backoff,
     /// The delay after the first return, in milliseconds.
     pub min_millis: u64,
     /// The longest delay, in milliseconds.
     pub max_millis: u64,
+}
+
+impl RetryDelay {
+    /// Returns the delay in milliseconds for a message that has failed `delivery_count` times. The message's `position`
+    /// in its queue seeds the jitter, because the core has no source of randomness.
+    pub fn millis(self, delivery_count: u32, position: u64) -> u64 {
+        let failures = delivery_count.max(1);
+        match self.backoff {
+            Backoff::Linear => self
+                .min_millis
+                .saturating_mul(failures.into())
+                .min(self.max_millis),
+            Backoff::Exponential => {
+                let doubled = self
+                    .min_millis
+                    .saturating_mul(2_u64.saturating_pow(failures - 1));
+                // Jitter adds up to half. Near the cap, the range moves down instead of shrinking to a point.
+                let longest = doubled.saturating_add(doubled / 2).min(self.max_millis);
+                // An operator policy can raise the minimum above the maximum, which then wins.
+                let shortest = (longest - longest / 3).max(self.min_millis).min(longest);
+                let seed = u128::from(position) << 32 | u128::from(delivery_count);
+                shortest + hash_bytes(&seed.to_le_bytes()) % (longest - shortest + 1)
+            }
+        }
+    }
+}
+
+/// How a [`RetryDelay`] grows (argument `x-delayed-retry-backoff`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Backoff {
+    /// Each failed delivery adds the minimum delay, as in RabbitMQ.
+    Linear,
+    /// Each failed delivery doubles the delay, and jitter spreads out messages that failed together.
+    Exponential,
+}
+
+impl Backoff {
+    const ALL: [Self; 2] = [Self::Linear, Self::Exponential];
 }
 
 /// Which returned messages a [`RetryDelay`] applies to (argument `x-delayed-retry-type`).
@@ -105,7 +144,8 @@ pub struct RetryDelay {
 pub enum RetryType {
     /// All returned messages.
     All,
-    /// Messages whose delivery failed because the consumer's channel or connection closed.
+    /// Messages whose delivery counted as failed: after `basic.reject`, a closed channel, or a `basic.nack` that counts
+    /// towards the delivery limit.
     Failed,
     /// Messages that the consumer requeued.
     Returned,
@@ -476,6 +516,7 @@ static FIELDS: &[Field] = &[
         set: |settings, value| {
             let delay = RetryDelay {
                 retry_type: variant(&RetryType::ALL, value)?,
+                backoff: Backoff::Linear,
                 min_millis: 0,
                 max_millis: 0,
             };
@@ -580,6 +621,16 @@ static FIELDS: &[Field] = &[
             store(
                 &mut settings.key_limits.max_rate,
                 Some(Rate::from_bits(value)),
+            )
+        },
+    },
+    Field {
+        tag: 27,
+        get: |settings| nonzero(settings.retry_delay?.backoff as u64),
+        set: |settings, value| {
+            store(
+                &mut settings.retry_delay.as_mut()?.backoff,
+                variant(&Backoff::ALL, value)?,
             )
         },
     },
@@ -755,6 +806,33 @@ mod tests {
         for text in texts.split(' ').chain(["", "1 / s"]) {
             assert_eq!(Rate::parse(text), None, "{text}");
         }
+    }
+
+    /// Returns the shortest and the longest exponential delay among 1,000 messages that fail together.
+    fn spread(min_millis: u64, max_millis: u64, delivery_count: u32) -> (u64, u64) {
+        let delay = RetryDelay {
+            retry_type: RetryType::Failed,
+            backoff: Backoff::Exponential,
+            min_millis,
+            max_millis,
+        };
+        let delays = (0..1_000).map(|position| delay.millis(delivery_count, position));
+        (delays.clone().min().unwrap(), delays.max().unwrap())
+    }
+
+    #[test]
+    fn exponential_delays_double_and_stay_spread_out_at_the_cap() {
+        let spreads = [0, 1, 2, 3, 4, 5, 65, u32::MAX].map(|count| spread(10, 90, count));
+        assert_eq!(spreads[..4], [(10, 15), (10, 15), (20, 30), (40, 60)]);
+        assert_eq!(spreads[4..], [(60, 90); 4]);
+    }
+
+    #[test]
+    fn jitter_stays_between_the_minimum_and_the_maximum() {
+        assert_eq!(spread(80, 90, 5), (80, 90));
+        assert_eq!(spread(90, 90, 5), (90, 90));
+        assert_eq!(spread(100, 90, 1), (90, 90));
+        assert!(spread(1, u64::MAX, u32::MAX).0 > u64::MAX / 2);
     }
 
     #[test]

@@ -185,13 +185,13 @@ impl QueueSample {
 pub struct FirstSettlements {
     /// Settlements within [`IMMEDIATE_SETTLEMENT_MILLIS`] of the delivery.
     pub immediate: u32,
-    /// Settlements that took longer.
+    /// Settlements that took longer, and all those of consumers with `x-acks-late`.
     pub later: u32,
 }
 
 impl FirstSettlements {
-    fn add(&mut self, millis: u64) {
-        if millis <= IMMEDIATE_SETTLEMENT_MILLIS {
+    fn add(&mut self, millis: u64, acks_late: bool) {
+        if millis <= IMMEDIATE_SETTLEMENT_MILLIS && !acks_late {
             self.immediate = self.immediate.wrapping_add(1);
         } else {
             self.later = self.later.wrapping_add(1);
@@ -235,8 +235,10 @@ struct ActivityRecord {
     /// Position and redeliveries of the oldest redelivered message, which may since have left the queue. Tracked here
     /// because classic queues keep no per-message delivery count.
     oldest_redelivered: Option<(u64, Redeliveries)>,
-    /// Why and when a message was last dropped for lack of a dead-letter exchange.
-    last_drop: Option<(DeadLetterReason, u64)>,
+    /// Why a message was last dropped for lack of a dead-letter exchange.
+    drop_reason: Option<DeadLetterReason>,
+    /// Time of that drop. A tuple with the reason would be padded, in every queue.
+    dropped_at_ms: u64,
     /// Time at which a length limit last dropped or rejected a message, or 0.
     overflowed_at_ms: u64,
     /// Time at which a message last expired, or 0.
@@ -244,8 +246,12 @@ struct ActivityRecord {
     first_settlements: FirstSettlements,
     /// Number of times that a client has exceeded the consumer timeout.
     consumer_timeouts: u32,
+    /// Number of deliveries that counted towards the delivery limit.
+    failed_deliveries: u32,
     /// Set from the first delivery after a period with no unacknowledged messages until the next settlement.
     awaits_first_settlement: bool,
+    /// Set if all consumers had `x-acks-late` at that first delivery. They may be gone by the time of the settlement.
+    acks_late: bool,
     /// Set if the shard has a baseline for the next sample.
     has_baseline: bool,
     completion_rate: CompletionRate,
@@ -269,6 +275,15 @@ impl Activity {
     #[inline]
     pub(super) fn counters_mut(&mut self) -> &mut QueueCounters {
         &mut self.record().counters
+    }
+
+    pub(super) fn failed_deliveries(&self) -> u32 {
+        self.0.as_ref().map_or(0, |record| record.failed_deliveries)
+    }
+
+    pub(super) fn count_failed_delivery(&mut self) {
+        let record = self.record();
+        record.failed_deliveries = record.failed_deliveries.wrapping_add(1);
     }
 
     pub(super) fn consumer_timeouts(&self) -> u32 {
@@ -304,11 +319,14 @@ impl Activity {
     }
 
     pub(super) fn record_drop(&mut self, reason: DeadLetterReason, now_ms: u64) {
-        self.record().last_drop = Some((reason, now_ms));
+        let record = self.record();
+        record.drop_reason = Some(reason);
+        record.dropped_at_ms = now_ms;
     }
 
     pub(super) fn last_drop(&self) -> Option<(DeadLetterReason, u64)> {
-        self.0.as_ref()?.last_drop
+        let record = self.0.as_ref()?;
+        Some((record.drop_reason?, record.dropped_at_ms))
     }
 
     pub(super) fn record_overflow(&mut self, now_ms: u64) {
@@ -377,12 +395,12 @@ impl ActivityRecord {
     }
 
     /// Restarts the unsettled timer after a settlement, and stops it when clients hold no messages.
-    fn await_settlement(&mut self, unacked: u64, now_ms: u64) {
+    fn await_settlement(&mut self, unacked: u64, acks_late: bool, now_ms: u64) {
         let settled = self.counters.acknowledged + self.counters.rejected;
         if self.awaits_first_settlement && settled != self.settled {
             self.awaits_first_settlement = false;
-            self.first_settlements
-                .add(now_ms.saturating_sub(self.unsettled_since_ms));
+            let millis = now_ms.saturating_sub(self.unsettled_since_ms);
+            self.first_settlements.add(millis, self.acks_late);
         }
         if unacked == 0 {
             self.unsettled_since_ms = 0;
@@ -390,6 +408,7 @@ impl ActivityRecord {
         } else if self.unsettled_since_ms == 0 {
             self.unsettled_since_ms = now_ms;
             self.awaits_first_settlement = true;
+            self.acks_late = acks_late;
         } else if settled != self.settled {
             self.unsettled_since_ms = now_ms;
         }
@@ -471,7 +490,7 @@ impl Queue {
         let unacked = self.messages().unacked - self.consumers.assigned();
         let record = self.activity.record();
         record.stalled(stalled, now_ms);
-        record.await_settlement(unacked, now_ms);
+        record.await_settlement(unacked, self.consumers.all_ack_late(), now_ms);
         let completed = record.counters.completed();
         record.completion_rate.update(completed, now_ms);
     }

@@ -194,7 +194,8 @@ impl Queue {
         let is_logged = arrival.is_logged();
         if dead_letters_messages && waiting < REFUSED_DEAD_LETTERS {
             let position = self.push(arrival, attributes);
-            self.dead_letter(position, State::Ready, DeadLetterReason::MaxLength, context);
+            let reason = DeadLetterReason::MaxLength;
+            self.dead_letter(position, State::Ready, reason, None, context);
             if is_logged && let Some(key) = key {
                 context.settlements.forget_key(RefusedKey {
                     key,

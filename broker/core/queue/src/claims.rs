@@ -15,6 +15,7 @@
 
 use alloc::vec::Vec;
 
+use warren_amqp::CLAIM_IF_HELD;
 use warren_model::command::Predecessor;
 use warren_model::{ClaimToken, ConnectionId, ConsumerKey};
 
@@ -87,10 +88,12 @@ impl Queue {
         self.backfill_for_claim(context);
         let presence = self.presence(earlier);
         let mut positions = Vec::with_capacity(claim.sequences.len());
-        for sequence in claim.sequences.iter().copied() {
+        for flagged in claim.sequences.iter().copied() {
+            let sequence = flagged & !CLAIM_IF_HELD;
             let position = self.store.position_of(sequence);
             positions.push(position.filter(|position| match presence {
                 _ if sequence >= predecessor.below => false,
+                Some(Presence::Lost { .. }) if flagged & CLAIM_IF_HELD != 0 => false,
                 Some(Presence::Lost { .. }) => self.claim_held_back(*position, holder, context),
                 Some(Presence::Disconnected { key, .. }) => {
                     self.claim_held(*position, key, holder, context.now_ms)

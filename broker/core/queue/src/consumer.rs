@@ -29,6 +29,8 @@ pub struct Subscription {
     /// Argument `x-consumer-timeout`: acknowledgement timeout in milliseconds, which overrides the
     /// queue's.
     pub consumer_timeout: Option<u64>,
+    /// Argument `x-acks-late`: the consumer promises to settle a message only after its job has ended.
+    pub acks_late: bool,
     /// Options for streams.
     pub stream: Option<StreamSubscription>,
 }
@@ -159,6 +161,10 @@ impl Consumer {
 
     pub(super) fn no_ack(&self) -> bool {
         self.subscription.no_ack
+    }
+
+    pub(super) fn acks_late(&self) -> bool {
+        self.subscription.acks_late
     }
 
     pub(super) fn priority(&self) -> i32 {

@@ -65,6 +65,8 @@ pub(super) struct Consumers {
     entries: NumberTable<ConsumerEntry>,
     numbers: BTreeMap<ConsumerKey, u32>,
     consumers: usize,
+    /// How many of the `consumers` have [`Subscription::acks_late`].
+    acking_late: usize,
     /// Total unacknowledged messages. Cached because every input needs it.
     held: u64,
     /// How many of the `held` messages have not been sent yet.
@@ -95,6 +97,7 @@ impl Consumers {
             entries: NumberTable::new(),
             numbers: BTreeMap::new(),
             consumers: 0,
+            acking_late: 0,
             held: 0,
             assigned: 0,
             dispatch_mode: DispatchMode::RoundRobin,
@@ -127,6 +130,11 @@ impl Consumers {
     /// Number of consumers.
     pub(super) fn consumer_count(&self) -> usize {
         self.consumers
+    }
+
+    /// Returns true if there is at least one consumer and all have [`Subscription::acks_late`].
+    pub(super) fn all_ack_late(&self) -> bool {
+        self.acking_late > 0 && self.acking_late == self.consumers
     }
 
     /// Number of consumers and other holders.
@@ -241,6 +249,7 @@ impl Consumers {
         };
         let consumer = Consumer::new(subscription);
         let priority = consumer.priority();
+        self.acking_late += usize::from(consumer.acks_late());
         let holder = self.entry_mut(number);
         holder.consumer = Some(consumer);
         let has_claimed = holder.held > 0;
@@ -775,6 +784,7 @@ impl Consumers {
         let consumer = self.entry_mut(number).consumer.take()?;
         self.candidates.remove(number);
         self.consumers -= 1;
+        self.acking_late -= usize::from(consumer.acks_late());
         self.active = self.active.filter(|active| *active != number);
         Some(consumer)
     }
@@ -826,6 +836,8 @@ impl Consumers {
         assert!(sent.is_empty(), "messages without a holder: {sent:?}");
         assert_eq!(self.entries.values().count(), self.numbers.len());
         assert_eq!((self.consumers, self.held), (consumers, total_held));
+        let all = self.entries.values().filter_map(|it| it.consumer.as_ref());
+        assert_eq!(self.acking_late, all.filter(|it| it.acks_late()).count());
         assert_eq!((self.assigned, total_assigned), (assigned, assigned));
         assert_eq!(self.unassigned, [], "each dispatch requeues these");
     }

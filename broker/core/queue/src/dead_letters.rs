@@ -3,6 +3,7 @@
 //! A message that dies joins its queue's [FIFO](super::dead_letter_fifo) at once, so TTLs and length limits are exact
 //! however slow the router is. The message stays in the queue's store, and in the log, until the router acknowledges it.
 
+use warren_amqp::Failure;
 use warren_model::ConnectionId;
 
 use super::dispatch::QueueContext;
@@ -29,11 +30,12 @@ impl Queue {
         position: u64,
         from: State,
         reason: DeadLetterReason,
+        failure: Option<Failure>,
         context: &mut QueueContext<'_>,
     ) {
         self.count_dead_letters(reason, 1, context);
         if self.dead_letters_messages() {
-            return self.push_dead_letter(position, from, reason, context);
+            return self.push_dead_letter(position, from, reason, failure, context);
         }
         // Quorum queues have a delivery limit by default, so their users may not expect this drop.
         if reason == DeadLetterReason::DeliveryLimit {
@@ -68,6 +70,7 @@ impl Queue {
         position: u64,
         from: State,
         reason: DeadLetterReason,
+        failure: Option<Failure>,
         context: &mut QueueContext<'_>,
     ) {
         let to = Transition::DeadLetter;
@@ -82,6 +85,7 @@ impl Queue {
             position,
             bytes: found.bytes,
             reason,
+            failure,
         });
         if !fifo.is_head_blocked {
             self.send_dead_letters(context);
@@ -186,6 +190,7 @@ impl Queue {
             queue: self.id,
             position,
             reason: dead_letter.reason,
+            failure: dead_letter.failure,
             at_ms: context.now_ms,
             delivery_count: found.delivery_count,
             may_be_duplicate: self.may_have_left_before(position, context.started_ms),

@@ -3,6 +3,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use warren_amqp::Failure;
 use warren_model::command::Message;
 use warren_model::{ClaimToken, ConnectionId, ConsumerKey, QueueId};
 
@@ -91,6 +92,8 @@ pub struct DeadLetter {
     pub position: u64,
     /// Why the message is leaving its queue.
     pub reason: DeadLetterReason,
+    /// Why the last attempt failed, if a worker said so. It isn't logged, so a restart loses it.
+    pub failure: Option<Failure>,
     /// Time of the event in milliseconds since the Unix epoch.
     pub at_ms: u64,
     /// Number of failed deliveries.

@@ -16,6 +16,7 @@ impl Queue {
                 position,
                 State::Ready,
                 DeadLetterReason::DelayElapsed,
+                None,
                 context,
             );
         }
@@ -39,7 +40,8 @@ impl Queue {
         while let Some(position) = self.expired_head(at_ms)
             && (in_batch || !self.store.is_in_batch(position))
         {
-            self.dead_letter(position, State::Ready, DeadLetterReason::Expired, context);
+            let reason = DeadLetterReason::Expired;
+            self.dead_letter(position, State::Ready, reason, None, context);
             expired = true;
         }
         expired
@@ -52,7 +54,8 @@ impl Queue {
         while self.has_excess()
             && let Some(position) = self.store.lowest_head()
         {
-            self.dead_letter(position, State::Ready, DeadLetterReason::MaxLength, context);
+            let reason = DeadLetterReason::MaxLength;
+            self.dead_letter(position, State::Ready, reason, None, context);
             dropped = true;
         }
         dropped

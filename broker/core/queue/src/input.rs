@@ -130,7 +130,7 @@ pub struct ClaimantRequest {
 pub struct Claim {
     /// The token that the client held the messages under.
     pub token: ClaimToken,
-    /// The messages' sequence numbers.
+    /// The messages' sequence numbers, some of them flagged with [`warren_amqp::CLAIM_IF_HELD`].
     pub sequences: Vec<u64>,
 }
 

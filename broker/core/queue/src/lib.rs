@@ -135,14 +135,15 @@ pub use statistics::{
 pub use store::Amount;
 pub use throttle::LimitedBy;
 pub use warren_model::queue_settings::{
-    DeadLettering, Deduplication, KeySource, Limits, Overflow, QueueKind, QueueSettings, Rate,
-    RetryDelay, RetryType,
+    Backoff, DeadLettering, Deduplication, KeySource, Limits, Overflow, QueueKind, QueueSettings,
+    Rate, RetryDelay, RetryType,
 };
 
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
+use warren_amqp::Failure;
 use warren_model::command::Message;
 use warren_model::header::for_delivery;
 use warren_model::queue_settings::SharedSettings;
@@ -178,9 +179,28 @@ pub enum Settlement {
     /// The consumer sent `basic.reject`, or its channel or connection closed. Like [`Self::Requeue`], but a quorum queue
     /// also increases the delivery count.
     Fail,
+    /// Like [`Self::Reject`], with a cause for the dead letter (`job.fail`).
+    RejectWith(Failure),
+    /// Like [`Self::Fail`], with a cause for the dead letter if this exceeds the delivery limit (`job.fail`).
+    FailWith(Failure),
     /// The message was not sent to the client. It returns to its position unchanged.
     /// From the dead-letter router: no queue accepts the message now.
     Return,
+}
+
+impl Settlement {
+    /// Returns why the job failed, if the consumer said so.
+    fn failure(self) -> Option<Failure> {
+        match self {
+            Self::RejectWith(failure) | Self::FailWith(failure) => Some(failure),
+            _ => None,
+        }
+    }
+
+    /// Returns true if the message was rejected without requeue.
+    pub fn is_rejection(self) -> bool {
+        matches!(self, Self::Reject | Self::RejectWith(_))
+    }
 }
 
 /// Consecutive positions of one queue.

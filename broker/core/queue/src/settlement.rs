@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 
+use warren_amqp::Failure;
 use warren_model::{ChannelKey, ConnectionId};
 
 use super::consumers::{Consumers, HolderToken};
@@ -46,7 +47,7 @@ impl Queue {
                     if held.holder != HELD_BY_ROUTER {
                         self.consumers.release(held.holder);
                         self.activity.counters_mut().rejected +=
-                            u64::from(settlement == Settlement::Reject);
+                            u64::from(settlement.is_rejection());
                     }
                 }
             }
@@ -118,14 +119,18 @@ impl Queue {
         let mut finished = 0;
         for range in ranges {
             match settlement {
-                Settlement::Ack | Settlement::Reject => {
+                Settlement::Ack | Settlement::Reject | Settlement::RejectWith(_) => {
                     self.store.finish(*range, context.settlements, |_, holder| {
                         let is_holder = self.consumers.release_on(holder, channel);
                         finished += u64::from(is_holder);
                         is_holder
                     });
                 }
-                Settlement::Requeue | Settlement::Nack | Settlement::Fail | Settlement::Return => {
+                Settlement::Requeue
+                | Settlement::Nack
+                | Settlement::Fail
+                | Settlement::FailWith(_)
+                | Settlement::Return => {
                     let redelivered = settlement != Settlement::Return;
                     self.store.requeue(*range, redelivered, |holder| {
                         self.consumers.release_on(holder, channel)
@@ -194,21 +199,26 @@ impl Queue {
         } = held;
         if holder == HELD_BY_ROUTER {
             return match settlement {
-                Settlement::Ack | Settlement::Reject => {
+                Settlement::Ack | Settlement::Reject | Settlement::RejectWith(_) => {
                     self.features.as_mut().and_then(|features| {
                         features.dead_letters.finish(position, context.credit)
                     });
                     self.remove(position, State::Held, context);
                 }
-                Settlement::Requeue | Settlement::Nack | Settlement::Fail | Settlement::Return => {
+                Settlement::Requeue
+                | Settlement::Nack
+                | Settlement::Fail
+                | Settlement::FailWith(_)
+                | Settlement::Return => {
                     self.take_back_dead_letter(position, settlement != Settlement::Requeue, context)
                 }
             };
         }
         match settlement {
             Settlement::Ack => self.remove(position, State::Held, context),
-            Settlement::Reject => {
-                self.dead_letter(position, State::Held, DeadLetterReason::Rejected, context)
+            Settlement::Reject | Settlement::RejectWith(_) => {
+                let reason = DeadLetterReason::Rejected;
+                self.dead_letter(position, State::Held, reason, settlement.failure(), context);
             }
             Settlement::Return => {
                 let to = Transition::Ready { redelivered: false };
@@ -216,20 +226,29 @@ impl Queue {
                     .transition(position, State::Held, to, context.settlements);
             }
             Settlement::Nack if self.settings.has_explicit_delivery_limit => {
-                self.fail(held, RetryType::Returned, context);
+                self.fail(held, RetryType::Returned, None, context);
             }
             Settlement::Requeue | Settlement::Nack => {
                 self.requeue(held, RetryType::Returned, false, context);
             }
-            Settlement::Fail => self.fail(held, RetryType::Failed, context),
+            Settlement::Fail | Settlement::FailWith(_) => {
+                self.fail(held, RetryType::Failed, settlement.failure(), context);
+            }
         }
     }
 
     /// Handles a failed delivery. Quorum queues count it and apply their delivery limit.
-    fn fail(&mut self, held: Held, returned: RetryType, context: &mut QueueContext<'_>) {
+    fn fail(
+        &mut self,
+        held: Held,
+        returned: RetryType,
+        failure: Option<Failure>,
+        context: &mut QueueContext<'_>,
+    ) {
         if self.settings.kind != QueueKind::Quorum {
             return self.requeue(held, returned, false, context);
         }
+        self.activity.count_failed_delivery();
         let delivery_count = held.delivery_count.saturating_add(1);
         self.store.set_count(held.position, delivery_count);
         let limit = self.settings.delivery_limit;
@@ -238,7 +257,7 @@ impl Queue {
                 context.settlements.fail(sequence, delivery_count, 0);
             }
             let reason = DeadLetterReason::DeliveryLimit;
-            return self.dead_letter(held.position, State::Held, reason, context);
+            return self.dead_letter(held.position, State::Held, reason, failure, context);
         }
         let held = Held {
             delivery_count,
@@ -265,12 +284,13 @@ impl Queue {
         let delay = self
             .settings
             .retry_delay
-            .filter(|delay| [RetryType::All, returned].contains(&delay.retry_type));
+            .filter(|delay| match delay.retry_type {
+                RetryType::All => true,
+                RetryType::Failed => is_counted,
+                RetryType::Returned => returned == RetryType::Returned,
+            });
         let ready_at = delay.map(|delay| {
-            let millis = delay
-                .min_millis
-                .saturating_mul(delivery_count.max(1).into())
-                .min(delay.max_millis);
+            let millis = delay.millis(delivery_count, position);
             context.now_ms.saturating_add(millis)
         });
         if (is_counted || ready_at.is_some())

@@ -95,6 +95,8 @@ pub struct QueueStatistics {
     pub first_settlements: FirstSettlements,
     /// Number of times that a client has exceeded the consumer timeout since the process started.
     pub consumer_timeouts: u32,
+    /// Number of deliveries that counted towards the delivery limit since the process started.
+    pub failed_deliveries: u32,
     /// `None` if the queue has neither a fairness key nor an ordering key.
     pub keys: Option<KeyStatistics>,
     /// The setting that keeps all ready messages from being delivered right now, if one does.
@@ -397,6 +399,7 @@ impl Queue {
             has_only_drained_consumers: self.consumers.are_all_drained(),
             first_settlements: self.activity.first_settlements(),
             consumer_timeouts: self.activity.consumer_timeouts(),
+            failed_deliveries: self.activity.failed_deliveries(),
             keys: self
                 .store
                 .keys()

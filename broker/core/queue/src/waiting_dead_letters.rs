@@ -7,6 +7,7 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
+use warren_amqp::Failure;
 use warren_model::encoding::{put_signed, put_varint, take_signed, take_varint};
 use warren_model::spare_capacity::SpareCapacity;
 
@@ -15,6 +16,9 @@ use super::DeadLetterReason;
 /// Dead letters in a packed block.
 const BLOCK_LEN: usize = 32;
 
+/// Set in the reason byte of a packed entry if a failure follows.
+const HAS_FAILURE: u8 = 0x80;
+
 /// A message that is leaving its queue as a dead letter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PendingDeadLetter {
@@ -22,6 +26,7 @@ pub(super) struct PendingDeadLetter {
     /// Size of the body in bytes.
     pub(super) bytes: u32,
     pub(super) reason: DeadLetterReason,
+    pub(super) failure: Option<Failure>,
 }
 
 /// A list with about five bytes for each entry. Its order is `front`, `blocks`, `back`.
@@ -77,6 +82,7 @@ impl WaitingDeadLetters {
 }
 
 /// Encodes each entry as: position minus the previous one, signed | size of the body, varint | reason, one byte.
+/// With [`HAS_FAILURE`], the failure follows as: cause, one byte | code, varint.
 fn pack(dead_letters: &[PendingDeadLetter]) -> Box<[u8]> {
     let mut block = Vec::new();
     let mut previous = 0;
@@ -85,13 +91,20 @@ fn pack(dead_letters: &[PendingDeadLetter]) -> Box<[u8]> {
         let position = dead_letter.position.rotate_left(u8::BITS);
         put_signed(position.wrapping_sub(previous).cast_signed(), &mut block);
         put_varint(dead_letter.bytes.into(), &mut block);
-        block.push(match dead_letter.reason {
+        let reason = match dead_letter.reason {
             DeadLetterReason::Rejected => 0,
             DeadLetterReason::Expired => 1,
             DeadLetterReason::MaxLength => 2,
             DeadLetterReason::DeliveryLimit => 3,
             DeadLetterReason::DelayElapsed => 4,
-        });
+        };
+        if let Some(failure) = dead_letter.failure {
+            let (cause, code) = failure.parts();
+            block.extend([reason | HAS_FAILURE, cause]);
+            put_varint(code.into(), &mut block);
+        } else {
+            block.push(reason);
+        }
         previous = position;
     }
     block.as_slice().into()
@@ -103,7 +116,14 @@ fn unpack(mut block: &[u8]) -> impl Iterator<Item = PendingDeadLetter> {
     core::iter::from_fn(move || {
         position = position.wrapping_add_signed(take_signed(&mut block)?);
         let bytes = u32::try_from(take_varint(&mut block)?).ok()?;
-        let reason = match block.split_off_first()? {
+        let reason = *block.split_off_first()?;
+        let failure = if reason & HAS_FAILURE == 0 {
+            None
+        } else {
+            let cause = *block.split_off_first()?;
+            Failure::from_parts(cause, u16::try_from(take_varint(&mut block)?).ok()?)
+        };
+        let reason = match reason & !HAS_FAILURE {
             0 => DeadLetterReason::Rejected,
             1 => DeadLetterReason::Expired,
             2 => DeadLetterReason::MaxLength,
@@ -114,6 +134,7 @@ fn unpack(mut block: &[u8]) -> impl Iterator<Item = PendingDeadLetter> {
             position: position.rotate_right(u8::BITS),
             bytes,
             reason,
+            failure,
         })
     })
 }
@@ -134,13 +155,16 @@ mod tests {
             DeadLetterReason::DeliveryLimit,
             DeadLetterReason::DelayElapsed,
         ]);
-        (any::<u64>(), any::<u32>(), reason).prop_map(|(position, bytes, reason)| {
-            PendingDeadLetter {
+        let failure =
+            (0..8_u8, any::<u16>()).prop_map(|(cause, code)| Failure::from_parts(cause, code));
+        (any::<u64>(), any::<u32>(), reason, failure).prop_map(
+            |(position, bytes, reason, failure)| PendingDeadLetter {
                 position,
                 bytes,
                 reason,
-            }
-        })
+                failure,
+            },
+        )
     }
 
     proptest! {
@@ -170,6 +194,7 @@ mod tests {
                 position: ((number % 5) << 56) + number * 67 % 3_200,
                 bytes: 1_024,
                 reason: DeadLetterReason::Rejected,
+                failure: None,
             });
         }
         let bytes: usize = list.blocks.iter().map(|block| block.len()).sum();

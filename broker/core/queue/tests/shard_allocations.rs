@@ -4,8 +4,8 @@ use bytes::Bytes;
 use warren_model::command::{Attributes, PublishHead};
 use warren_model::{ConnectionId, ConsumerKey, Location, Message, QueueId};
 use warren_queue::{
-    BodyReader, Event, PositionRange, PublishBatch, QueueKind, QueueSettings, Receipt, RetryDelay,
-    RetryType, Settlement, Shard, ShardInput, ShardOutput, Subscription,
+    Backoff, BodyReader, Event, PositionRange, PublishBatch, QueueKind, QueueSettings, Receipt,
+    RetryDelay, RetryType, Settlement, Shard, ShardInput, ShardOutput, Subscription,
 };
 use warren_topology::limits::{IDLE_QUEUE_BYTES, IDLE_STREAM_BYTES};
 
@@ -379,6 +379,7 @@ fn memory_of_returned_messages(retry_delay: Option<RetryDelay>) -> i64 {
 fn retry_delays_with_different_ends_need_few_bytes() {
     let delay = RetryDelay {
         retry_type: RetryType::All,
+        backoff: Backoff::Linear,
         min_millis: 3_600_000,
         max_millis: 3_600_000,
     };

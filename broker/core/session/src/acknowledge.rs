@@ -1,8 +1,9 @@
-//! `basic.ack`, `basic.nack`, `basic.reject` and `basic.recover`.
+//! `basic.ack`, `basic.nack`, `basic.reject` and `basic.recover`, and Warren's `job.fail` and
+//! `job.release`.
 
 use alloc::format;
 
-use warren_amqp::{RabbitMqVersion, ReplyCode, ToClient, basic};
+use warren_amqp::{Failure, RabbitMqVersion, ReplyCode, ToClient, basic, job};
 use warren_model::Exception;
 use warren_queue::Settlement;
 
@@ -53,6 +54,35 @@ impl Session {
             Settlement::Reject
         };
         self.settle(origin, reject.delivery_tag, false, settlement, out)
+            .map(drop)
+    }
+
+    /// Handles `job.fail`. With a cause that this version doesn't know, it is a `basic.reject`.
+    pub(super) fn job_fail(
+        &mut self,
+        origin: Origin,
+        fail: job::Fail,
+        out: &mut SessionOutput,
+    ) -> Result<(), Exception> {
+        let settlement = match (Failure::of(&fail), fail.requeue) {
+            (Some(failure), true) => Settlement::FailWith(failure),
+            (Some(failure), false) => Settlement::RejectWith(failure),
+            (None, true) => Settlement::Fail,
+            (None, false) => Settlement::Reject,
+        };
+        self.settle(origin, fail.delivery_tag, false, settlement, out)
+            .map(drop)
+    }
+
+    /// Handles `job.release`, which, unlike `basic.nack`, never counts as a failed delivery.
+    pub(super) fn job_release(
+        &mut self,
+        origin: Origin,
+        release: job::Release,
+        out: &mut SessionOutput,
+    ) -> Result<(), Exception> {
+        let tag = release.delivery_tag;
+        self.settle(origin, tag, false, Settlement::Requeue, out)
             .map(drop)
     }
 

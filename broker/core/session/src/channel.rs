@@ -154,6 +154,8 @@ impl Session {
             ToServer::BasicAck(ack) => self.basic_ack(origin, ack, out),
             ToServer::BasicNack(nack) => self.basic_nack(origin, nack, out),
             ToServer::BasicReject(reject) => self.basic_reject(origin, reject, out),
+            ToServer::JobFail(fail) => self.job_fail(origin, fail, out),
+            ToServer::JobRelease(release) => self.job_release(origin, release, out),
             ToServer::BasicRecover(recover) => {
                 self.basic_recover(origin, recover.requeue, true, out)
             }

@@ -192,6 +192,11 @@ impl Session {
             prefetch: limits,
         };
         let subscription = request.subscription()?;
+        // A consumer that resumes passed this check when it started, and refusing it now would
+        // interrupt its running jobs.
+        if claim.is_none() {
+            request.check_dead_letters(|| context.topology.has_dead_letter_queue(&queue))?;
+        }
         if consume.no_ack && settings.requires_acks() {
             let setting = if settings.ordering_key.is_some() {
                 "an ordering-key"

@@ -8,7 +8,9 @@ use bytes::Bytes;
 use warren_amqp::{ReplyCode, Table, Value, basic, limits};
 use warren_model::Exception;
 use warren_model::time::interval_millis;
-use warren_queue::{QueueKind, QueueSettings, StreamOffset, StreamSubscription, Subscription};
+use warren_queue::{
+    DeadLettering, QueueKind, QueueSettings, StreamOffset, StreamSubscription, Subscription,
+};
 
 use super::prefetch::Prefetch;
 use crate::limits::STREAM_FILTERS;
@@ -22,6 +24,10 @@ const ARGUMENTS: [(&str, &[QueueKind]); 5] = [
     ("x-stream-filter", &[QueueKind::Stream]),
     ("x-stream-match-unfiltered", &[QueueKind::Stream]),
 ];
+
+/// Longest queue name to quote in full when refusing `x-require-dead-letters`, in bytes. A longer
+/// one would push the fix out of the reply text.
+const QUOTED_NAME_BYTES: usize = 48;
 
 /// A `basic.consume` on an existing queue.
 #[derive(Debug, Clone, Copy)]
@@ -65,8 +71,41 @@ impl ConsumeRequest<'_> {
             prefetch_count: self.prefetch.of_consumer().into(),
             priority: i32::try_from(priority).unwrap_or(0),
             consumer_timeout: timeout,
+            acks_late: self.flag("x-acks-late")?,
             stream,
         })
+    }
+
+    /// Applies `x-require-dead-letters`. `has_target` says whether the dead-letter exchange leads to
+    /// another queue.
+    ///
+    /// # Errors
+    /// Returns 406 if the argument is set and a message that keeps failing would not end up in a
+    /// dead-letter queue.
+    pub(super) fn check_dead_letters(
+        &self,
+        has_target: impl FnOnce() -> bool,
+    ) -> Result<(), Exception> {
+        if !self.flag("x-require-dead-letters")? {
+            return Ok(());
+        }
+        let reason = if self.settings.kind != QueueKind::Quorum {
+            "is not a quorum queue and doesn't count attempts, so a failing message would loop forever"
+        } else if self.settings.delivery_limit.is_none() {
+            "has no delivery limit, so a failing message would loop forever"
+        } else if self.settings.dead_lettering == DeadLettering::None {
+            "has no dead-letter exchange, so a failing message would be dropped"
+        } else if !has_target() {
+            "has a dead-letter exchange that leads to no other queue"
+        } else {
+            return Ok(());
+        };
+        let name = &self.queue[..self.queue.floor_char_boundary(QUOTED_NAME_BYTES)];
+        let ellipsis = if name == self.queue { "" } else { "..." };
+        let text = format!(
+            "queue '{name}{ellipsis}' {reason}; declare it with `deadLetters: {{after: 5}}` or `warren create queue --attempts 5`"
+        );
+        Err(Exception::channel(ReplyCode::PreconditionFailed, text))
     }
 
     /// Checks that the queue type supports the arguments and flags.
@@ -129,6 +168,17 @@ impl ConsumeRequest<'_> {
     fn argument(&self, name: &str) -> Option<Value<'_>> {
         // `check_arguments` has validated the table.
         self.consume.arguments.get(name).ok().flatten()
+    }
+
+    fn flag(&self, name: &str) -> Result<bool, Exception> {
+        match self.argument(name) {
+            None => Ok(false),
+            Some(Value::Bool(value)) => Ok(value),
+            Some(value) => {
+                let reason = format!(": \"expected bool, got {}\"", value.type_name());
+                Err(self.invalid(name, &reason))
+            }
+        }
     }
 
     fn integer(&self, name: &str) -> Result<Option<i64>, Exception> {
@@ -292,6 +342,16 @@ mod tests {
             with(name, value, kind),
             Err(Exception::channel(ReplyCode::PreconditionFailed, text))
         );
+    }
+
+    #[test]
+    fn acks_late_is_a_boolean() {
+        for acks_late in [false, true] {
+            let subscription = with("x-acks-late", acks_late, QueueKind::Classic);
+            assert_eq!(subscription.map(|it| it.acks_late), Ok(acks_late));
+        }
+        let reason = ": \"expected bool, got longstr\"";
+        refused("x-acks-late", "true".into(), QueueKind::Quorum, reason);
     }
 
     #[test]

@@ -122,9 +122,26 @@ impl Topology {
     /// Such a key also selects the bindings of direct and topic exchanges. After [`ROUTING_COST`] compared bindings, the search
     /// ignores keys, and can find too many queues.
     pub fn dead_letter_collectors(&self, vhost: &Vhost) -> BTreeSet<QueueId> {
+        self.collectors_of(vhost.queues().map(Arc::as_ref), vhost)
+    }
+
+    /// Returns true if the dead letters of a queue can reach another queue, by the rules of [`Self::dead_letter_collectors`].
+    pub fn has_dead_letter_queue(&self, queue: &QueueRecord) -> bool {
+        let Some(vhost) = self.vhost(&queue.vhost) else {
+            return false;
+        };
+        let collectors = self.collectors_of(core::iter::once(queue), vhost);
+        collectors.iter().any(|id| *id != queue.id)
+    }
+
+    fn collectors_of<'q>(
+        &self,
+        sources: impl Iterator<Item = &'q QueueRecord>,
+        vhost: &Vhost,
+    ) -> BTreeSet<QueueId> {
         let mut collectors = BTreeSet::new();
         let mut pending = Vec::new();
-        for (exchange, key) in vhost.queues().filter_map(|queue| self.dead_letter(queue)) {
+        for (exchange, key) in sources.filter_map(|queue| self.dead_letter(queue)) {
             if !exchange.is_empty() {
                 pending.push((exchange, key));
             } else if let Some(queue) = key.and_then(|name| vhost.queue(&name)) {

@@ -9,7 +9,7 @@ use alloc::string::{String, ToString};
 use warren_amqp::{Table, Value};
 use warren_model::time::interval_millis;
 
-use super::policy::PolicyTarget;
+use super::policy::{ApplyTo, PolicyTarget};
 use super::queue_arguments::{
     OperatorMerge, PolicyKey, PolicyValue, QUEUE_ARGUMENTS, check_keys, key_source, lower_rate,
     rate,
@@ -166,7 +166,11 @@ fn is_age(text: &str) -> bool {
 ///
 /// # Errors
 /// Returns RabbitMQ's error text for the first invalid key or value.
-pub(super) fn check_definition(definition: &[u8], operator: bool) -> Result<(), String> {
+pub(super) fn check_definition(
+    definition: &[u8],
+    apply_to: ApplyTo,
+    operator: bool,
+) -> Result<(), String> {
     let table = Table::new(definition);
     if table.iter().next().is_none() {
         return Err(String::from("no policy provided"));
@@ -194,15 +198,25 @@ pub(super) fn check_definition(definition: &[u8], operator: bool) -> Result<(), 
     }
     check_keys(definition, "")
         .map_err(|conflict| format!("{} {}", conflict.name, conflict.reason))?;
-    check_retry(table)
+    check_retry(table, apply_to)
 }
 
 fn lookup<'a>(table: Table<'a>, name: &str) -> Option<Value<'a>> {
     table.get(name).ok().flatten()
 }
 
-/// Checks that the retry delay keys are consistent with each other.
-fn check_retry(table: Table<'_>) -> Result<(), String> {
+/// Checks that the retry delay keys are consistent with each other and with the policy's targets.
+fn check_retry(table: Table<'_>, apply_to: ApplyTo) -> Result<(), String> {
+    if lookup(table, "delayed-retry-backoff").is_some()
+        && !matches!(
+            apply_to,
+            ApplyTo::All | ApplyTo::Queues | ApplyTo::QuorumQueues
+        )
+    {
+        return Err(String::from(
+            "delayed-retry-backoff applies only to quorum queues: set apply-to to quorum_queues, or remove the key",
+        ));
+    }
     let min = lookup(table, "delayed-retry-min").and_then(|value| value.as_integer());
     let max = lookup(table, "delayed-retry-max").and_then(|value| value.as_integer());
     if let (Some(min), Some(max)) = (min, max)

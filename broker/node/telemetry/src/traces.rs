@@ -355,7 +355,7 @@ fn outcome(outcome: TraceOutcome) -> (&'static str, bool) {
         TraceOutcome::Refused => ("refused", true),
         TraceOutcome::Sent => ("sent", false),
         TraceOutcome::Settled(Settlement::Ack) => ("acknowledged", false),
-        TraceOutcome::Settled(Settlement::Reject) => ("rejected", true),
+        TraceOutcome::Settled(settlement) if settlement.is_rejection() => ("rejected", true),
         TraceOutcome::Settled(_) => ("requeued", true),
         TraceOutcome::Abandoned => ("abandoned", true),
     }

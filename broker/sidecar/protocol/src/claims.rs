@@ -3,14 +3,19 @@
 //!
 //! The sidecar resumes deliveries by sending a *claim* (`claim.request`, a Warren extension to
 //! AMQP). A delivery is tracked from its arrival until the broker commits the settlement (ack, nack
-//! or reject) that removes the message. A message that the application requeues is forgotten
-//! immediately, because another consumer may receive it.
+//! or reject) that removes the message. A message that the application requeues with `basic.nack`
+//! or `basic.reject` is forgotten immediately, because another consumer may receive it.
+//!
+//! `job.fail` and `job.release` are kept even if they requeue. When a connection fails, the broker
+//! counts a failed delivery without a cause for each message that isn't resumed, which is wrong for
+//! both. If such a settlement was already sent, it may have taken effect, so the message is claimed
+//! with [`CLAIM_IF_HELD`].
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use warren_amqp::{ToServer, basic, claim};
+use warren_amqp::{CLAIM_IF_HELD, ToServer, basic, claim, job};
 
 /// The resumable deliveries of one channel, keyed by the delivery tags that the application sees.
 #[derive(Debug, Default)]
@@ -38,8 +43,10 @@ struct Delivery {
     /// Delivery tag on the current broker connection. After a reconnect, `None` until the delivery
     /// is resumed.
     broker_tag: Option<u64>,
-    /// Set once the application has settled the delivery in a way that removes the message.
+    /// Set once the application has settled the delivery.
     settlement: Option<Settlement>,
+    /// Set if a settlement that requeues the message was sent on an earlier broker connection.
+    may_be_requeued: bool,
 }
 
 /// The methods with which an application settles a delivery.
@@ -48,6 +55,8 @@ pub(crate) enum Settlement {
     Ack,
     Nack { requeue: bool },
     Reject { requeue: bool },
+    Fail { requeue: bool, cause: u8, code: u16 },
+    Release,
 }
 
 /// The deliveries to resume with one token.
@@ -70,8 +79,20 @@ pub(crate) struct Granted {
     pub(crate) replaced_token: Option<u64>,
 }
 
+impl Delivery {
+    /// Returns the sequence number as `claim.request` lists it.
+    fn claimed_sequence(&self) -> u64 {
+        if self.may_be_requeued {
+            self.sequence | CLAIM_IF_HELD
+        } else {
+            self.sequence
+        }
+    }
+}
+
 impl Settlement {
-    /// Builds the method for one of the broker's delivery tags. `basic.reject` ignores `multiple`.
+    /// Builds the method for one of the broker's delivery tags. Only `basic.ack` and `basic.nack`
+    /// use `multiple`.
     pub(crate) fn method(self, delivery_tag: u64, multiple: bool) -> ToServer<'static> {
         match self {
             Self::Ack => ToServer::BasicAck(basic::Ack {
@@ -87,14 +108,33 @@ impl Settlement {
                 delivery_tag,
                 requeue,
             }),
+            Self::Fail {
+                requeue,
+                cause,
+                code,
+            } => ToServer::JobFail(job::Fail {
+                delivery_tag,
+                requeue,
+                cause,
+                code,
+            }),
+            Self::Release => ToServer::JobRelease(job::Release { delivery_tag }),
         }
     }
 
-    fn removes_message(self) -> bool {
+    fn requeues(self) -> bool {
         match self {
-            Self::Ack => true,
-            Self::Nack { requeue } | Self::Reject { requeue } => !requeue,
+            Self::Ack => false,
+            Self::Nack { requeue } | Self::Reject { requeue } | Self::Fail { requeue, .. } => {
+                requeue
+            }
+            Self::Release => true,
         }
+    }
+
+    /// Returns true if the settlement is sent again after a reconnect unless it was committed.
+    fn is_repeatable(self) -> bool {
+        !self.requeues() || matches!(self, Self::Fail { .. } | Self::Release)
     }
 }
 
@@ -118,6 +158,7 @@ impl Claims {
             sequence: identity.sequence,
             broker_tag: Some(broker_tag),
             settlement: None,
+            may_be_requeued: false,
         };
         self.held.insert(tag, delivery);
     }
@@ -138,7 +179,7 @@ impl Claims {
         lost_tags: u64,
         in_transaction: bool,
     ) -> Vec<u64> {
-        let is_repeatable = settlement.removes_message() && !in_transaction;
+        let is_repeatable = settlement.is_repeatable() && !in_transaction;
         let leaving = self.held.extract_if(first..=last, |_, delivery| {
             if delivery.settlement.is_some() {
                 return false;
@@ -206,13 +247,31 @@ impl Claims {
 
     /// Handles the loss of the broker connection. Uncommitted settlements will have to be replayed.
     pub(crate) fn broker_lost(&mut self) {
-        self.held.extend(core::mem::take(&mut self.sent));
+        for (tag, mut delivery) in core::mem::take(&mut self.sent) {
+            delivery.may_be_requeued = delivery.settlement.is_some_and(Settlement::requeues);
+            self.held.insert(tag, delivery);
+        }
+        self.forget_redelivered();
         for delivery in self.held.values_mut() {
             delivery.broker_tag = None;
         }
         self.syncing = 0;
         self.requested.clear();
         self.identity = None;
+    }
+
+    /// Forgets the requeued deliveries whose message has since arrived again. Repeating their
+    /// settlement would take the message away from its new job.
+    fn forget_redelivered(&mut self) {
+        let mut later = BTreeSet::new();
+        let mut outdated = Vec::new();
+        for (tag, delivery) in self.held.iter().rev() {
+            let is_latest = later.insert((&delivery.queue, delivery.sequence));
+            if delivery.may_be_requeued && !is_latest {
+                outdated.push(*tag);
+            }
+        }
+        self.forget(&outdated);
     }
 
     /// Returns the deliveries to resume, grouped by token.
@@ -243,7 +302,7 @@ impl Claims {
         self.forget(&claim.tags.split_off(count.min(claim.tags.len())));
         let deliveries = claim.tags.iter().filter_map(|tag| self.held.get(tag));
         let sequences = deliveries
-            .flat_map(|it| it.sequence.to_be_bytes())
+            .flat_map(|it| it.claimed_sequence().to_be_bytes())
             .collect();
         self.requested.push_back(claim);
         sequences

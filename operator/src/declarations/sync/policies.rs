@@ -7,8 +7,8 @@ use serde_json::Value;
 use super::Sync;
 use crate::declarations::desired::Declaration;
 use crate::declarations::object::BrokerObject;
-use crate::declarations::queues::policy_pattern;
 use warren_client::BrokerError;
+use warren_contract::queue_policy::policy_pattern;
 use warren_crds::ObjectReason;
 
 /// Fields and keys of declarations that name an exchange.
@@ -296,7 +296,7 @@ impl Sync<'_> {
             _ => "remove".to_owned(),
         };
         let message = format!(
-            "the broker is not applying this policy to the queue, so policy, deadLetters, fairnessKey and limits have no effect: {cause} \
+            "the broker is not applying this policy to the queue, so policy, deadLetters, backoff, fairnessKey and limits have no effect: {cause} \
              the keys that this queue type does not support"
         );
         self.add_problem(policy, ObjectReason::Refused, message);

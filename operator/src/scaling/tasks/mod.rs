@@ -16,6 +16,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
+use super::jobs::JobRole;
 use super::listener::Listener;
 use super::metrics::ConsumerMetrics;
 use super::statistics_streams::StatisticsStreams;
@@ -77,6 +78,7 @@ pub(super) struct ScalingContext {
     /// Requests for reconciles, which update the status.
     pub(super) changed: UnboundedSender<ObjectRef<MessageQueueMeta>>,
     pub(super) claims: Claims,
+    pub(super) job_role: JobRole,
     pub(super) streams: StatisticsStreams,
     pub(super) metrics: ConsumerMetrics,
     /// True if the tasks report their consumers to the broker.
@@ -135,6 +137,7 @@ impl ScalingTasks {
                 client,
                 changed,
                 claims: Claims::default(),
+                job_role: JobRole::default(),
                 streams: StatisticsStreams::default(),
                 metrics,
                 reports_to_broker: true,
@@ -147,6 +150,12 @@ impl ScalingTasks {
     /// Shares the claims on targets with other sets, so that only one of them scales a target.
     pub(crate) fn with_claims(mut self, claims: Claims) -> Self {
         self.context.claims = claims;
+        self
+    }
+
+    /// Sets the role that the status tells users to bind before the operator can start Jobs.
+    pub(crate) fn with_job_role(mut self, role: JobRole) -> Self {
+        self.context.job_role = role;
         self
     }
 

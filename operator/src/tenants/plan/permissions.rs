@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::declarations::queues::escaped;
 use crate::tenants::Offer;
+use warren_contract::queue_policy::escaped;
 use warren_crds::{ForeignExchange, Permission, QueueAccessSpec, Rights};
 
 /// The broker's limit on a permission pattern, in bytes. A longer one would leave the user's old permissions in place.

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::json;
 
 use crate::declarations::object::{BrokerObject, SOURCE_VHOST, SUBSCRIBERS_POLICY};
-use crate::declarations::queues::{POLICY_PRIORITY, policy_pattern};
 use crate::tenants::Offer;
 use crate::tenants::status::{Reason, Verdict};
+use warren_contract::queue_policy::{POLICY_PRIORITY, policy_pattern};
 use warren_crds::{Arguments, Exchange, ExchangeBinding, ForeignExchange, NamespaceQueue, Policy};
 
 /// The bindings of a Queue in terms of its own virtual host.

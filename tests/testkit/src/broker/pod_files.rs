@@ -54,6 +54,14 @@ impl PodFiles {
     /// # Errors
     /// The sidecar does not start.
     pub fn start_sidecar(&self, port: u16) -> Result<PodSidecar> {
+        self.start_sidecar_with(port, &[])
+    }
+
+    /// Like [`Self::start_sidecar`], with further flags.
+    ///
+    /// # Errors
+    /// The sidecar does not start.
+    pub fn start_sidecar_with(&self, port: u16, flags: &[&str]) -> Result<PodSidecar> {
         let arguments = [
             "sidecar",
             "--upstream",
@@ -68,6 +76,7 @@ impl PodFiles {
             &self.path("ca.crt"),
         ];
         let mut process = Broker::command(&arguments)?
+            .args(flags)
             .stdin(Stdio::null())
             .stderr(Stdio::piped())
             .spawn()

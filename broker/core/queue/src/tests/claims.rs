@@ -2,6 +2,7 @@
 
 use alloc::boxed::Box;
 
+use warren_amqp::CLAIM_IF_HELD;
 use warren_model::ClaimToken;
 
 use super::throttle::{limited, limited_per_key, max_unacked};
@@ -198,6 +199,33 @@ fn late_claim_takes_no_message_from_another_consumer() {
         assert_eq!(world.take_deliveries(), [(5, "a".into(), true)]);
         assert_eq!(world.claim(2, 1, &[0]), [false]);
         assert_eq!(world.holder(0), consumer(5).on_channel());
+    }
+}
+
+#[test]
+fn conditional_claim_is_granted_only_if_the_queue_knows_the_holder() {
+    let mut world = with_job(quorum(), &["a"]);
+    for mut next in next_leaders(&world) {
+        assert_eq!(next.claim(2, 1, &[CLAIM_IF_HELD]), [false]);
+        assert_eq!(next.take_bodies(), ["a"]);
+    }
+    world.handle(disconnect(1));
+    assert_eq!(world.claim(2, 1, &[CLAIM_IF_HELD]), [true]);
+}
+
+#[test]
+fn conditional_claim_leaves_a_requeued_message_to_its_next_consumer() {
+    let mut world = with_job(quorum(), &["a", "b"]);
+    world.handle(ShardInput::PauseConsumer {
+        queue: QUEUE,
+        consumer: consumer(1),
+    });
+    world.settle(&[0], Settlement::Requeue);
+    world.join_claimant(5, 1);
+    assert_eq!(world.take_bodies(), ["a"]);
+    for mut next in next_leaders(&world) {
+        assert_eq!(next.claim(2, 1, &[CLAIM_IF_HELD]), [false]);
+        assert_eq!(next.claim(6, 5, &[0]), [true]);
     }
 }
 

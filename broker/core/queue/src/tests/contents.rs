@@ -16,6 +16,7 @@ fn careful() -> QueueSettings {
         overflow: Overflow::RejectPublish,
         retry_delay: Some(RetryDelay {
             retry_type: RetryType::All,
+            backoff: Backoff::Linear,
             min_millis: RETRY_MILLIS,
             max_millis: RETRY_MILLIS,
         }),

@@ -537,3 +537,33 @@ fn rejected_publishes_do_not_count_towards_max_length() {
     world.publish_bodies(&["a", "b"]);
     assert_eq!(world.take_confirms(), [(false, 1, 1), (true, 2, 1)]);
 }
+
+#[test]
+fn dead_letter_has_the_cause_of_the_settlement_that_ended_it() {
+    use Settlement::{Fail, FailWith, Reject, RejectWith};
+    use warren_amqp::Failure::{ExitCode, Timeout};
+
+    for (settings, last, expected) in [
+        (quorum(), FailWith(ExitCode(3)), Some(ExitCode(3))),
+        (quorum(), RejectWith(ExitCode(3)), Some(ExitCode(3))),
+        (logged(), RejectWith(ExitCode(3)), Some(ExitCode(3))),
+        (quorum(), Fail, None),
+        (logged(), Reject, None),
+    ] {
+        let mut world = World::with(QueueSettings {
+            delivery_limit: Some(1),
+            dead_lettering: DeadLettering::AtMostOnce,
+            ..settings
+        });
+        world.publish_bodies(&["a"]);
+        for settlement in [FailWith(Timeout), last] {
+            let (_, _, position) = world.get_one().expect("a message is ready");
+            world.settle_position(position, settlement);
+        }
+        let failure = world.events.iter().find_map(|(_, event)| match event {
+            Event::DeadLetter(dead_letter) => Some(dead_letter.failure),
+            _ => None,
+        });
+        assert_eq!(failure, Some(expected), "{last:?}");
+    }
+}

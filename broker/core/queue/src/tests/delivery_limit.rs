@@ -118,6 +118,7 @@ fn returned_message_is_not_flagged_redelivered() {
 fn retry_delay_grows_with_the_delivery_count() {
     let retry_delay = Some(RetryDelay {
         retry_type: RetryType::All,
+        backoff: Backoff::Linear,
         min_millis: 500,
         max_millis: 1_200,
     });
@@ -168,6 +169,53 @@ fn retry_delay_grows_with_the_delivery_count() {
     }
 }
 
+/// The settings that `backoff` and `deadLetters.after` result in.
+fn with_exponential_backoff() -> QueueSettings {
+    QueueSettings {
+        retry_delay: Some(RetryDelay {
+            retry_type: RetryType::Failed,
+            backoff: Backoff::Exponential,
+            min_millis: 1_000,
+            max_millis: 60_000,
+        }),
+        delivery_limit: Some(10),
+        has_explicit_delivery_limit: true,
+        ..quorum()
+    }
+}
+
+#[test]
+fn exponential_backoff_doubles_with_each_reject_or_counted_nack() {
+    let mut world = World::with(with_exponential_backoff());
+    world.publish_bodies(&["a"]);
+    let mut now = NOW;
+    for (settlement, wait) in [
+        (Settlement::Fail, 1_000..=1_500),
+        (Settlement::Nack, 2_000..=3_000),
+        (Settlement::Fail, 4_000..=6_000),
+    ] {
+        let (_, _, position) = world.get_one().expect("a message is ready");
+        world.settle_position(position, settlement);
+        let end = world.shard.next_deadline().expect("the message is delayed");
+        assert!(wait.contains(&(end - now)), "{} ms", end - now);
+        now = end;
+        world.tick(now);
+    }
+}
+
+#[test]
+fn jitter_spreads_out_messages_that_fail_together() {
+    let mut world = World::with(with_exponential_backoff());
+    world.publish_bodies(&["a"; 20]);
+    while let Some((_, _, position)) = world.get_one() {
+        world.settle_position(position, Settlement::Fail);
+    }
+    world.tick(NOW + 1_250);
+    assert!((1..20).contains(&world.ready()));
+    world.tick(NOW + 1_500);
+    assert_eq!(world.ready(), 20);
+}
+
 #[test]
 fn retry_type_selects_which_settlements_are_delayed() {
     for (retry_type, waits) in [
@@ -176,6 +224,7 @@ fn retry_type_selects_which_settlements_are_delayed() {
     ] {
         let retry_delay = Some(RetryDelay {
             retry_type,
+            backoff: Backoff::Linear,
             min_millis: 500,
             max_millis: 500,
         });

@@ -65,6 +65,7 @@ fn settings() -> impl Strategy<Value = QueueSettings> {
                 message_ttl,
                 retry_delay: has_delay.then_some(RetryDelay {
                     retry_type: RetryType::All,
+                    backoff: Backoff::Linear,
                     min_millis: RETRY_MILLIS,
                     max_millis: RETRY_MILLIS,
                 }),

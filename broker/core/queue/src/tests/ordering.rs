@@ -118,6 +118,7 @@ fn failed_message_blocks_only_its_key() {
     let mut world = World::with(ordered(QueueSettings {
         retry_delay: Some(RetryDelay {
             retry_type: RetryType::All,
+            backoff: Backoff::Linear,
             min_millis: 100,
             max_millis: 100,
         }),

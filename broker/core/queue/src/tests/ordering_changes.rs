@@ -66,6 +66,7 @@ fn earlier_retry_delay_blocks_its_key() {
     let settings = QueueSettings {
         retry_delay: Some(RetryDelay {
             retry_type: RetryType::All,
+            backoff: Backoff::Linear,
             min_millis: 100,
             max_millis: 100,
         }),

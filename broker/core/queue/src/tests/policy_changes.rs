@@ -21,7 +21,7 @@ const BACKLOG_MILLIS: u64 = 600 * STEP_MILLIS;
 type PolicyKey = (&'static str, fn(&mut QueueSettings, u64));
 
 /// The policy keys with an effect. A key that has one only beside another key sets both.
-const KEYS: [PolicyKey; 20] = [
+const KEYS: [PolicyKey; 21] = [
     ("expires", |it, value| {
         it.expires = Some(BACKLOG_MILLIS + value);
     }),
@@ -54,6 +54,13 @@ const KEYS: [PolicyKey; 20] = [
     ("delayed-retry-type", set_retry_delay),
     ("delayed-retry-min", set_retry_delay),
     ("delayed-retry-max", set_retry_delay),
+    ("delayed-retry-backoff", |it, value| {
+        set_retry_delay(it, value);
+        it.retry_delay = it.retry_delay.map(|delay| RetryDelay {
+            backoff: Backoff::Exponential,
+            ..delay
+        });
+    }),
     ("consumer-timeout", |it, value| {
         it.consumer_timeout = Some(1 + value);
     }),
@@ -87,6 +94,7 @@ fn per_second(value: u64) -> Option<Rate> {
 fn set_retry_delay(settings: &mut QueueSettings, value: u64) {
     settings.retry_delay = Some(RetryDelay {
         retry_type: RetryType::All,
+        backoff: Backoff::Linear,
         min_millis: 1 + value,
         max_millis: 1 + 2 * value,
     });

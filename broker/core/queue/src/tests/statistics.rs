@@ -535,6 +535,33 @@ fn only_the_first_settlement_after_an_idle_time_is_timed() {
     assert_eq!((first.immediate, first.later), (1, 1));
 }
 
+#[test]
+fn settlement_is_never_immediate_while_all_consumers_declare_late_acks() {
+    let mut world = World::with_queue(true, false);
+    world.handle(ShardInput::Subscribe {
+        queue: QUEUE,
+        consumer: consumer(1),
+        subscription: Subscription {
+            acks_late: true,
+            ..Subscription::default()
+        },
+    });
+    put(&mut world, &["a"], false);
+    // A worker that handles a single message cancels before it acknowledges.
+    world.handle(ShardInput::Unsubscribe {
+        queue: QUEUE,
+        consumer: consumer(1),
+    });
+    world.settle(&[0], Settlement::Ack);
+    let first = statistics(&mut world).first_settlements;
+    assert_eq!((first.immediate, first.later), (0, 1));
+    world.subscribe(consumer(2), false, 0);
+    put(&mut world, &["b"], false);
+    world.settle(&[1], Settlement::Ack);
+    let first = statistics(&mut world).first_settlements;
+    assert_eq!((first.immediate, first.later), (1, 1));
+}
+
 fn oldest_age_ms(world: &mut World) -> Option<u64> {
     statistics(world).oldest.map(|oldest| oldest.age_ms)
 }

@@ -73,6 +73,7 @@ impl<'a> OutgoingMessage<'a> {
         let death = XDeathEntry {
             queue: &dead_letter_target.queue.name,
             reason: dead_letter.reason,
+            failure: dead_letter.failure,
             time_secs: dead_letter.at_ms / 1_000,
             exchange: message.exchange(),
             routing_keys: &recorded_keys,

@@ -1,13 +1,14 @@
-//! The headers `x-death`, `x-first-death-*` and `x-last-death-*`, as in RabbitMQ.
+//! The headers `x-death`, `x-first-death-*` and `x-last-death-*`, as in RabbitMQ, and Warren's
+//! `x-last-failure`.
 //!
 //! `x-death` is an array of tables, one for each queue and reason, the newest first. Each table
 //! counts repetitions; its other fields describe the first time.
 
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use warren_amqp::table::ArrayBuilder;
-use warren_amqp::{Array, PropertyChanges, Table, TableBuilder, Value};
+use warren_amqp::{Array, Failure, PropertyChanges, Table, TableBuilder, Value};
 use warren_model::header;
 use warren_queue::DeadLetterReason;
 
@@ -24,6 +25,9 @@ const DESCRIPTION_BYTES: usize = 2_048;
 pub(super) struct XDeathEntry<'a> {
     pub(super) queue: &'a str,
     pub(super) reason: DeadLetterReason,
+    /// Why the last attempt failed. It gets a header of its own, because a repeated entry keeps the
+    /// fields of the first time.
+    pub(super) failure: Option<Failure>,
     /// Time in seconds since the Unix epoch.
     pub(super) time_secs: u64,
     /// Exchange to which the message was published.
@@ -62,9 +66,12 @@ impl XDeathEntry<'_> {
                 self.describe("x-first-death", table);
             }
             self.describe("x-last-death", table);
+            if let Some(failure) = self.failure {
+                table.put(Failure::HEADER, failure.to_string().as_str());
+            }
         });
         let changes = PropertyChanges {
-            without: &["BCC"],
+            without: &["BCC", Failure::HEADER],
             with: Table::new(&with),
             without_expiration: true,
             ..PropertyChanges::default()

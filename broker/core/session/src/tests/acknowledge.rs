@@ -4,7 +4,7 @@ use std::format;
 use std::string::String;
 use std::vec::Vec;
 
-use warren_amqp::{ToClient, ToServer, basic};
+use warren_amqp::{Failure, ToClient, ToServer, basic, job, tx};
 use warren_queue::Settlement;
 
 use super::test_broker::*;
@@ -237,6 +237,42 @@ fn failed_and_requeued_messages_are_settled_differently() {
             ToServer::BasicRecoverAsync(basic::RecoverAsync { requeue: true }),
         );
         assert_eq!(broker.settled(), [(Settlement::Requeue, 3)]);
+    }
+}
+
+#[test]
+fn job_outcomes_reach_the_queue_directly_or_with_the_commit() {
+    let failure = Failure::ExitCode(3);
+    let unknown = job::Fail {
+        cause: u8::MAX,
+        ..failure.method(2, true)
+    };
+    let release = job::Release { delivery_tag: 2 };
+    for (method, settlement) in [
+        (
+            ToServer::JobFail(failure.method(2, true)),
+            Settlement::FailWith(failure),
+        ),
+        (
+            ToServer::JobFail(failure.method(2, false)),
+            Settlement::RejectWith(failure),
+        ),
+        (ToServer::JobFail(unknown), Settlement::Fail),
+        (ToServer::JobRelease(release), Settlement::Requeue),
+    ] {
+        let mut broker = with_unacked_messages();
+        broker.take_shard_inputs();
+        broker.send(ME, 1, method);
+        assert_eq!(broker.settled(), [(settlement, 1)]);
+        refused(&mut broker, method, 2);
+
+        let mut broker = with_unacked_messages();
+        broker.call(ME, 1, ToServer::TxSelect(tx::Select));
+        broker.take_shard_inputs();
+        broker.send(ME, 1, method);
+        assert_eq!(broker.settled(), []);
+        broker.call(ME, 1, ToServer::TxCommit(tx::Commit));
+        assert_eq!(broker.settled(), [(settlement, 1)]);
     }
 }
 

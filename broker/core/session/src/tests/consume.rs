@@ -525,3 +525,75 @@ fn no_ack_consumer_is_told_which_setting_requires_acknowledgements() {
         sent_frame.closes_channel(406, &text, basic::Consume::ID);
     }
 }
+
+/// Declares `name` with these arguments, next to the queue `dead`, and consumes it with
+/// `x-require-dead-letters`. Returns the reply text if the consumer is refused.
+fn refusal_of_worker(name: &str, arguments: &[(&str, Value<'_>)]) -> Option<String> {
+    let mut broker = TestBroker::new();
+    broker.queue(ME, "dead");
+    let bind = queue::Bind {
+        queue: "dead",
+        exchange: "amq.direct",
+        routing_key: "bound",
+        no_wait: false,
+        arguments: Table::EMPTY,
+    };
+    broker.call(ME, 1, ToServer::QueueBind(bind));
+    let arguments = TableBuilder::build(|table| {
+        for (name, value) in arguments {
+            table.put(name, *value);
+        }
+    });
+    let declare = queue::Declare {
+        durable: true,
+        arguments: Table::new(&arguments),
+        ..declare(name)
+    };
+    broker.call(ME, 1, ToServer::QueueDeclare(declare));
+    let arguments = TableBuilder::build(|table| {
+        table.put("x-require-dead-letters", true);
+    });
+    let consume = basic::Consume {
+        arguments: Table::new(&arguments),
+        ..consume(name, "t")
+    };
+    match broker.call(ME, 1, ToServer::BasicConsume(consume)).method() {
+        ToClient::BasicConsumeOk(_) => None,
+        ToClient::ChannelClose(close) if close.reply_code == 406 => Some(close.reply_text.into()),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn worker_is_refused_unless_failing_messages_reach_a_dead_letter_queue() {
+    const FIX: &str = "`deadLetters: {after: 5}` or `warren create queue --attempts 5`";
+    const NO_TARGET: Option<&str> = Some("leads to no other queue");
+    let quorum = ("x-queue-type", Value::from("quorum"));
+    let unlimited = ("x-delivery-limit", Value::I32(-1));
+    let exchange = |name| ("x-dead-letter-exchange", Value::from(name));
+    let key = |key| ("x-dead-letter-routing-key", Value::from(key));
+    let long_name = "é".repeat(127);
+    for name in ["q", &long_name] {
+        let cases: [(&[_], _); 9] = [
+            (&[quorum, exchange(""), key("dead")], None),
+            (&[quorum, exchange("amq.direct"), key("bound")], None),
+            (&[exchange(""), key("dead")], Some("not a quorum queue")),
+            (
+                &[quorum, unlimited, exchange(""), key("dead")],
+                Some("no delivery limit"),
+            ),
+            (&[quorum], Some("no dead-letter exchange")),
+            (&[quorum, exchange("missing")], NO_TARGET),
+            (&[quorum, exchange("amq.direct"), key("unbound")], NO_TARGET),
+            (&[quorum, exchange(""), key(name)], NO_TARGET),
+            (&[quorum, exchange("")], NO_TARGET),
+        ];
+        for (arguments, reason) in cases {
+            match (refusal_of_worker(name, arguments), reason) {
+                (None, None) => {}
+                (Some(text), Some(reason)) if text.contains(reason) && text.ends_with(FIX) => {}
+                (refusal, _) => panic!("{arguments:?}: {refusal:?}"),
+            }
+        }
+    }
+}

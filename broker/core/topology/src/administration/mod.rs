@@ -573,7 +573,7 @@ impl Topology {
             return Err(limit_reached("policy", self.limits.policies));
         }
         arguments::check_size(&format!("policy '{}'", declared.name), &declared.definition)?;
-        policy_keys::check_definition(&declared.definition, declared.operator)
+        policy_keys::check_definition(&declared.definition, declared.apply_to, declared.operator)
             .map_err(precondition)?;
         let pattern = Pattern::of_policy(&declared.pattern)
             .map_err(|error| invalid_pattern(&declared.pattern, &error))?;

@@ -1,4 +1,4 @@
-//! Rejects combinations of keys and per-key limits that can't work, in declarations and policies alike.
+//! Rejects combinations of keys, per-key limits and retry settings that can't work, in declarations and policies alike.
 
 use alloc::format;
 use alloc::string::String;
@@ -61,6 +61,25 @@ pub(crate) fn check_keys(table: &[u8], prefix: &str) -> Result<(), KeyConflict> 
                 "requires {prefix}fairness-key or {prefix}ordering-key: add one, or use {prefix}max-delivery-rate to limit the whole queue"
             ),
         );
+    }
+    if get("delayed-retry-backoff").is_some() {
+        let retry_type = get("delayed-retry-type").and_then(|value| value.as_str());
+        if !matches!(retry_type, Some("all" | "failed" | "returned")) {
+            return conflict(
+                "delayed-retry-backoff",
+                format!("requires {prefix}delayed-retry-type: set it to failed, returned or all"),
+            );
+        }
+        let millis = |name: &str| get(name).and_then(|value| value.as_integer());
+        let range = millis("delayed-retry-min").zip(millis("delayed-retry-max"));
+        if !range.is_some_and(|(min, max)| 1 <= min && min <= max) {
+            return conflict(
+                "delayed-retry-backoff",
+                format!(
+                    "requires {prefix}delayed-retry-min and {prefix}delayed-retry-max: set both in milliseconds, with 1 <= min <= max"
+                ),
+            );
+        }
     }
     Ok(())
 }

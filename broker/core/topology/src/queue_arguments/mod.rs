@@ -19,8 +19,8 @@ mod page;
 
 use warren_amqp::Value;
 use warren_model::queue_settings::{
-    DeadLettering, Deduplication, KeySource, Overflow, QueueKind, QueueSettings, Rate, RetryDelay,
-    RetryType,
+    Backoff, DeadLettering, Deduplication, KeySource, Overflow, QueueKind, QueueSettings, Rate,
+    RetryDelay, RetryType,
 };
 use warren_model::time::interval_millis;
 
@@ -226,6 +226,7 @@ const LEADER_LOCATORS: &[&str] = &[
     "min-masters",
 ];
 const RETRY_TYPES: &[&str] = &["all", "failed", "returned", "disabled"];
+const BACKOFFS: &[&str] = &["linear", "exponential"];
 const MAX_UNACKED_POLICY: PolicyKey = policy(
     PolicyValue::Between(1, u32::MAX as i64),
     "is not a valid maximum of unacknowledged messages. Must be an integer from 1 to 4294967295",
@@ -513,11 +514,12 @@ pub(super) static QUEUE_ARGUMENTS: &[QueueArgument] = &[
             };
             settings.retry_delay = Some(RetryDelay {
                 retry_type,
+                backoff: Backoff::Linear,
                 min_millis: 0,
                 max_millis: 0,
             });
         }),
-        description: "Which redeliveries to delay: `failed` (`basic.reject` or a closed channel), `returned` (`basic.nack`) or `all`. Any other value, or omitting `x-delayed-retry-min`, disables the delay.",
+        description: "Which redeliveries to delay: `failed` (`basic.reject`, a closed channel, or a `basic.nack` that counts towards `x-delivery-limit`), `returned` (`basic.nack`) or `all`. Any other value, or omitting `x-delayed-retry-min`, disables the delay.",
     },
     QueueArgument {
         name: "x-delayed-retry-min",
@@ -537,7 +539,7 @@ pub(super) static QUEUE_ARGUMENTS: &[QueueArgument] = &[
                 delay.min_millis = millis;
             }
         }),
-        description: "The delay before the first redelivery. Each failed delivery adds this amount again.",
+        description: "The delay before the first redelivery. It grows with each failed delivery, as set by `x-delayed-retry-backoff`.",
     },
     QueueArgument {
         name: "x-delayed-retry-max",
@@ -558,6 +560,27 @@ pub(super) static QUEUE_ARGUMENTS: &[QueueArgument] = &[
             }
         }),
         description: "The longest delay. Default: `x-delayed-retry-min`.",
+    },
+    QueueArgument {
+        name: "x-delayed-retry-backoff",
+        types: QueueTypes::QUORUM,
+        value: ArgumentValue::OneOf(BACKOFFS, "\"expected linear or exponential\""),
+        policy: Some(
+            policy(
+                PolicyValue::OneOf(BACKOFFS),
+                "is not a valid delayed retry backoff. Must be linear or exponential",
+            )
+            .merged(OperatorMerge::Operator),
+        ),
+        precedence: Precedence::Policy,
+        effect: Effect::Setting(|settings, value| {
+            if let Some(delay) = &mut settings.retry_delay
+                && value.as_str() == Some("exponential")
+            {
+                delay.backoff = Backoff::Exponential;
+            }
+        }),
+        description: "How the delay grows. `linear`, the default, adds the minimum for each failed delivery. `exponential` doubles the delay and adds up to 50% of jitter; at the cap, delays vary from two thirds of the maximum to the maximum, but never fall below the minimum. Requires the three settings above. Not in RabbitMQ.",
     },
     QueueArgument {
         name: "x-consumer-timeout",

@@ -58,6 +58,22 @@ With a fairness key, the next message comes from the key with the fewest unackno
 - Operator policies accept `max-unacked` and `max-delivery-rate`, and the stricter value wins.
 ";
 
+const CONSUMERS: &str = "
+## Consumer arguments
+
+Set these in `basic.consume`. Unknown arguments are ignored.
+
+| Argument | Queue types | Value | Effect |
+| --- | --- | --- | --- |
+| `x-priority` | classic, quorum | integer | Consumers with a higher priority are served first. Default: 0. |
+| `x-consumer-timeout` | quorum | integer from 0 | Overrides the queue's consumer timeout, in milliseconds. |
+| `x-stream-offset` | stream | `first`, `last`, `next`, an offset, a timestamp, or an age such as `1h` | Where to start reading. Default: `next`. |
+| `x-stream-filter` | stream | string or array of strings | Delivers only messages with one of these filter values. |
+| `x-stream-match-unfiltered` | stream | boolean | Also delivers messages without a filter value. |
+| `x-require-dead-letters` | any | boolean | Refuses the consumer with 406 unless the queue is a quorum queue with a delivery limit and a dead-letter exchange that leads to another queue. Without a dead-letter routing key, any binding counts. Checked once, when the consumer starts. Warren only. |
+| `x-acks-late` | any | boolean | Declares that the consumer acknowledges only after its work is done. If all of a queue's consumers set it, the autoscaler doesn't mistake short jobs for early acknowledgements. Warren only. |
+";
+
 const WITHOUT_EFFECT: &str = "
 ## Arguments without effect
 
@@ -92,6 +108,7 @@ pub fn queue_arguments_page() -> String {
     page.push_str(BACKLOG);
     page.push_str(ORDERING);
     page.push_str(FAIRNESS);
+    page.push_str(CONSUMERS);
     page.push_str(WITHOUT_EFFECT);
     page.push_str("| Argument | Queue types | Value | Reason |\n");
     page.push_str("| --- | --- | --- | --- |\n");

@@ -2,8 +2,8 @@
 
 use warren_amqp::Value;
 use warren_model::queue_settings::{
-    DeadLettering, Deduplication, KeySource, Limits, Overflow, QueueKind, QueueSettings, Rate,
-    RetryDelay, RetryType,
+    Backoff, DeadLettering, Deduplication, KeySource, Limits, Overflow, QueueKind, QueueSettings,
+    Rate, RetryDelay, RetryType,
 };
 
 use super::*;
@@ -187,6 +187,7 @@ fn retry_delay_needs_a_type_and_a_minimum() {
     let expected = |retry_type, max_millis| {
         Some(RetryDelay {
             retry_type,
+            backoff: Backoff::Linear,
             min_millis: 10,
             max_millis,
         })
@@ -453,6 +454,30 @@ fn overflow_argument_wins_in_classic_and_policy_in_quorum_queues() {
 }
 
 #[test]
+fn policy_overrides_the_backoff_of_the_arguments() {
+    let own = |table: &mut TableBuilder<'_>| {
+        table
+            .put("x-delayed-retry-type", "failed")
+            .put("x-delayed-retry-min", 10)
+            .put("x-delayed-retry-max", 50)
+            .put("x-delayed-retry-backoff", "exponential");
+    };
+    let policy = |table: &mut TableBuilder<'_>| {
+        table
+            .put("delayed-retry-type", "failed")
+            .put("delayed-retry-min", 10)
+            .put("delayed-retry-max", 50)
+            .put("delayed-retry-backoff", "linear");
+    };
+    let backoff = |settings: QueueSettings| settings.retry_delay.map(|delay| delay.backoff);
+    assert_eq!(backoff(settings("quorum", own)), Some(Backoff::Exponential));
+    assert_eq!(
+        backoff(settings_with_policy("quorum", own, policy).0),
+        Some(Backoff::Linear)
+    );
+}
+
+#[test]
 fn policy_overrides_retry_delay_and_stream_retention() {
     let retry = |kind: &'static str, min: i32| {
         move |table: &mut TableBuilder<'_>| {
@@ -473,6 +498,7 @@ fn policy_overrides_retry_delay_and_stream_retention() {
         delay,
         Some(RetryDelay {
             retry_type: RetryType::Failed,
+            backoff: Backoff::Linear,
             min_millis: 10,
             max_millis: 10
         })

@@ -339,6 +339,16 @@ fn definitions_are_checked() {
     );
     let text_of = "delayed-retry-min is required when delayed-retry-type is all";
     refused(false, &[("delayed-retry-type", text("all"))], text_of);
+    refused(
+        false,
+        &[("delayed-retry-backoff", text("fibonacci"))],
+        "'fibonacci' is not a valid delayed retry backoff. Must be linear or exponential",
+    );
+    refused(
+        false,
+        &[("delayed-retry-backoff", text("exponential"))],
+        "delayed-retry-backoff requires delayed-retry-type: set it to failed, returned or all",
+    );
     let mut fixture = fixture();
     for (key, value) in [
         ("stream-filter-size-bytes", number(16)),

@@ -603,6 +603,38 @@ fn fairness_key_and_delivery_limits_are_validated() {
 }
 
 #[test]
+fn backoff_that_would_have_no_effect_is_refused() {
+    const BACKOFF: &str = "x-delayed-retry-backoff";
+    let reason = ": \"expected linear or exponential\"";
+    refused(BACKOFF, QUORUM, Value::from("fibonacci"), reason);
+    let exponential = Value::from("exponential");
+    let reason = " of queue type rabbit_classic_queue";
+    refused(BACKOFF, CLASSIC, exponential, reason);
+    let reason = ": \"requires x-delayed-retry-type: set it to failed, returned or all\"";
+    refused(BACKOFF, QUORUM, exponential, reason);
+
+    let declare = |min: i32, max: Option<i32>| {
+        declare_typed("q", "quorum", |table| {
+            table
+                .put(BACKOFF, exponential)
+                .put("x-delayed-retry-type", "failed")
+                .put("x-delayed-retry-min", min);
+            if let Some(max) = max {
+                table.put("x-delayed-retry-max", max);
+            }
+        })
+    };
+    Fixture::new().execute(declare(10, Some(10)));
+    let text = format!(
+        "invalid arg '{BACKOFF}' for queue 'q' in vhost '/': \"requires x-delayed-retry-min and x-delayed-retry-max: set both in \
+         milliseconds, with 1 <= min <= max\""
+    );
+    for (min, max) in [(10, None), (0, Some(10)), (11, Some(10))] {
+        Fixture::new().refused(declare(min, max), 406, &text);
+    }
+}
+
+#[test]
 fn keys_and_limits_that_cannot_work_together_are_refused() {
     let fairness = ("x-fairness-key", Value::from("header:tenant"));
     let ordering = ("x-ordering-key", Value::from("header:tenant"));

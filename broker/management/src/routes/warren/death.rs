@@ -1,11 +1,11 @@
-//! Reads what a dead letter's `x-death` header says about its origin.
+//! Reads what a dead letter's `x-death` and `x-last-failure` headers say about its origin.
 
-use warren_amqp::{Header, Table};
+use warren_amqp::{Failure, Header, Table};
 use warren_contract::messages::{Death, DeathReason};
 use warren_model::Message;
 
 /// The headers that the broker adds to a dead letter.
-pub(super) const DEATH_HEADERS: [&str; 7] = [
+pub(super) const DEATH_HEADERS: [&str; 8] = [
     "x-death",
     "x-first-death-exchange",
     "x-first-death-queue",
@@ -13,7 +13,11 @@ pub(super) const DEATH_HEADERS: [&str; 7] = [
     "x-last-death-exchange",
     "x-last-death-queue",
     "x-last-death-reason",
+    Failure::HEADER,
 ];
+
+/// The broker never writes a longer `x-last-failure`, and a search keeps every distinct value in memory.
+const FAILURE_BYTES: usize = 64;
 
 /// Describes the newest entry of `x-death`, or returns `None` if there is no well-formed one.
 ///
@@ -33,11 +37,13 @@ pub(super) fn death_of(message: &Message) -> Option<Death> {
         DeathReason::DeliveryLimit => count(entry).unwrap_or(1).saturating_sub(1),
         DeathReason::Expired | DeathReason::Maxlen | DeathReason::Unknown => 0,
     };
+    let failure = text(headers(message)?, Failure::HEADER).filter(|it| it.len() <= FAILURE_BYTES);
     Some(Death {
         reason,
         source: source.to_owned(),
         time,
         attempts: final_attempts.saturating_add(message.extensions().failed_deliveries()),
+        failure: failure.map(str::to_owned),
         replayable: message.is_dead_letter(),
     })
 }
@@ -53,10 +59,13 @@ pub(super) fn original_address(message: &Message) -> Option<(&str, &str)> {
     ))
 }
 
-fn newest_entry(message: &Message) -> Option<Table<'_>> {
+fn headers(message: &Message) -> Option<Table<'_>> {
     let header = Header::decode(message.header()).ok()?;
-    let headers = header.properties.headers().ok()??;
-    let entries = headers.get("x-death").ok()??.as_array()?;
+    header.properties.headers().ok()?
+}
+
+fn newest_entry(message: &Message) -> Option<Table<'_>> {
+    let entries = headers(message)?.get("x-death").ok()??.as_array()?;
     entries.iter().next()?.ok()?.as_table()
 }
 

@@ -75,7 +75,8 @@ async fn search(request: ApiRequest) -> ApiResult {
         for (id, death) in found {
             step.ids.push(id.to_string());
             if let Some(death) = death {
-                *groups.entry((death.reason, death.source)).or_default() += 1;
+                let group = (death.reason, death.source, death.failure);
+                *groups.entry(group).or_default() += 1;
             }
         }
         // Each ID ends up as a string, a JSON value and a part of the response.
@@ -88,10 +89,11 @@ async fn search(request: ApiRequest) -> ApiResult {
         }
     }
     step.next = cursor.map(|cursor| cursor.to_string());
-    for ((reason, source), count) in groups {
+    for ((reason, source, failure), count) in groups {
         step.groups.push(DeathGroup {
             reason,
             source,
+            failure,
             count,
         });
     }

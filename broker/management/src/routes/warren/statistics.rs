@@ -326,6 +326,7 @@ impl StatisticsWriter {
             redelivered: counters.redelivered,
             oldest_redeliveries: statistics.redeliveries.map_or(0, |it| it.count.into()),
             completed: counters.completed(),
+            failed_deliveries: statistics.failed_deliveries.into(),
             unacked_message_ms: statistics.unacked_message_ms,
             parallel: statistics.max_parallel,
             parallel_is_limit: statistics.max_parallel.is_some_and(|parallel| {

@@ -154,6 +154,18 @@ impl Connection {
                 let reject = Settlement::Reject { requeue: *requeue };
                 self.settle(number, *delivery_tag, false, reject, out);
             }
+            ToServer::JobFail(fail) => {
+                let settlement = Settlement::Fail {
+                    requeue: fail.requeue,
+                    cause: fail.cause,
+                    code: fail.code,
+                };
+                self.settle(number, fail.delivery_tag, false, settlement, out);
+            }
+            ToServer::JobRelease(release) => {
+                let tag = release.delivery_tag;
+                self.settle(number, tag, false, Settlement::Release, out);
+            }
             ToServer::BasicRecover(_) => {
                 channel.claims.forget_returned();
                 self.channel_request(number, method, out);

@@ -24,7 +24,7 @@ pub(super) enum Sync {
 }
 
 impl Connection {
-    /// Handles `basic.ack`, `basic.nack` and `basic.reject`.
+    /// Handles `basic.ack`, `basic.nack`, `basic.reject`, `job.fail` and `job.release`.
     pub(super) fn settle(
         &mut self,
         number: u16,

@@ -1,7 +1,9 @@
 //! Edge cases of resuming: deliveries that must not be resumed, or must be requeued. The `claims`
 //! simulation covers the rest.
 
-use warren_amqp::{BasicProperties, ToClient, ToServer, basic, channel, claim, connection, tx};
+use warren_amqp::{
+    BasicProperties, Failure, ToClient, ToServer, basic, channel, claim, connection, job, tx,
+};
 use warren_sidecar_protocol::Settings;
 
 use super::script::Script;
@@ -187,5 +189,78 @@ fn consumer_that_ends_during_its_claim_is_not_awaited_after_a_second_outage() {
         script.reconnect();
         let claims = sent_claims(&mut script);
         assert_eq!(claims, ["claim.request token=3 messages=0"], "{ending:?}");
+    }
+}
+
+/// The two ways in which a worker requeues a job, and how they reach the broker with its tag 1.
+fn job_outcomes(delivery_tag: u64) -> [(ToServer<'static>, &'static str); 2] {
+    let fail = Failure::ExitCode(3).method(delivery_tag, true);
+    [
+        (ToServer::JobFail(fail), "job.fail 1 exit code 3"),
+        (
+            ToServer::JobRelease(job::Release { delivery_tag }),
+            "job.release 1",
+        ),
+    ]
+}
+
+#[test]
+fn job_outcome_gets_the_tag_of_the_current_connection() {
+    for (outcome, expected) in job_outcomes(2) {
+        let mut script = consumer();
+        script.deliver(1, "c", &BasicProperties::default());
+        script.reconnect();
+        script.deliver(1, "c", &BasicProperties::default());
+        script.sent_to_broker();
+        script.application(1, &outcome);
+        assert_eq!(script.sent_to_broker(), [expected]);
+    }
+}
+
+#[test]
+fn job_outcome_during_an_outage_is_delivered_even_if_the_worker_ends() {
+    for ending in ENDINGS {
+        for (outcome, expected) in job_outcomes(1) {
+            let mut script = consumer_with_token();
+            deliver(&mut script);
+            script.disconnect();
+            script.application(1, &outcome);
+            end(&mut script, ending);
+            script.connect();
+            let claims = sent_claims(&mut script);
+            assert_eq!(claims, ["claim.request token=1 messages=1"], "{ending:?}");
+            grant(&mut script);
+            assert_eq!(script.sent_to_broker(), [expected, "claim.sync"]);
+        }
+    }
+}
+
+#[test]
+fn uncommitted_job_outcome_is_repeated_only_if_the_worker_still_holds_the_message() {
+    for (outcome, expected) in job_outcomes(1) {
+        let mut script = consumer_with_token();
+        deliver(&mut script);
+        script.application(1, &outcome);
+        script.reconnect();
+        let claims = sent_claims(&mut script);
+        assert_eq!(claims, ["claim.request token=1 messages=1 if-held"]);
+        grant(&mut script);
+        assert_eq!(script.sent_to_broker(), [expected]);
+    }
+}
+
+#[test]
+fn job_outcome_is_not_repeated_for_the_next_attempt() {
+    for (outcome, _) in job_outcomes(1) {
+        let mut script = consumer_with_token();
+        deliver(&mut script);
+        script.application(1, &outcome);
+        script.broker(1, &IDENTITY);
+        script.deliver(2, "c", &BasicProperties::default());
+        script.reconnect();
+        let claims = sent_claims(&mut script);
+        assert_eq!(claims, ["claim.request token=1 messages=1"]);
+        grant(&mut script);
+        assert_eq!(script.sent_to_broker(), [""; 0]);
     }
 }

@@ -1,6 +1,7 @@
 //! Scripted tests of the frames that the sidecar sends to the application and to the broker.
 
 mod arbitrary;
+mod chain;
 mod claims;
 mod closing;
 mod memory;

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use warren_amqp::content::{encode_body_frames, encode_header};
 use warren_amqp::frame::PROTOCOL_HEADER;
 use warren_amqp::{
-    BasicProperties, CLAIM_CAPABILITY, Frame, Table, TableBuilder, ToClient, ToServer, basic,
-    channel, confirm, connection, decode_frame, queue,
+    BasicProperties, CLAIM_CAPABILITY, CLAIM_IF_HELD, Failure, Frame, Table, TableBuilder,
+    ToClient, ToServer, basic, channel, confirm, connection, decode_frame, queue,
 };
 use warren_sidecar_protocol::{Connection, Output, SendQueue, Settings, limits};
 
 const FRAME_MAX: u32 = 131_072;
 
 /// Drains a send queue.
-fn take(queue: &mut SendQueue) -> Vec<u8> {
+pub(crate) fn take(queue: &mut SendQueue) -> Vec<u8> {
     let mut bytes = Vec::new();
     while !queue.is_empty() {
         bytes.extend_from_slice(queue.first());
@@ -30,13 +30,18 @@ pub(crate) struct Script {
 }
 
 impl Script {
-    /// Runs the application's handshake up to `connection.open`.
-    pub(crate) fn opening(settings: Settings) -> Self {
-        let mut script = Self {
+    /// Returns a connection on which the application has sent nothing yet.
+    pub(crate) fn new(settings: Settings) -> Self {
+        Self {
             connection: Connection::new(Arc::new(settings), 7, 0),
             output: Output::default(),
             now: 0,
-        };
+        }
+    }
+
+    /// Runs the application's handshake up to `connection.open`.
+    pub(crate) fn opening(settings: Settings) -> Self {
+        let mut script = Self::new(settings);
         script.application_bytes(&PROTOCOL_HEADER);
         let capabilities = TableBuilder::build(|table| {
             table.table("capabilities", |table| {
@@ -212,7 +217,7 @@ impl Script {
         self.broker_bytes(&bytes);
     }
 
-    fn broker_bytes(&mut self, bytes: &[u8]) {
+    pub(crate) fn broker_bytes(&mut self, bytes: &[u8]) {
         let read = self
             .connection
             .read_broker(bytes, self.now, &mut self.output);
@@ -336,9 +341,21 @@ fn describe_request(method: &ToServer<'_>) -> String {
     match method {
         ToServer::BasicAck(ack) => format!("{name} {}", ack.delivery_tag),
         ToServer::ClaimRequest(claim) => {
-            let messages = claim.sequences.len() / size_of::<u64>();
-            format!("{name} token={} messages={messages}", claim.token)
+            let (sequences, _) = claim.sequences.as_chunks();
+            let mut text = format!("{name} token={} messages={}", claim.token, sequences.len());
+            if sequences
+                .iter()
+                .any(|it| u64::from_be_bytes(*it) & CLAIM_IF_HELD != 0)
+            {
+                text += " if-held";
+            }
+            text
         }
+        ToServer::JobFail(fail) => {
+            let failure = Failure::of(fail).expect("a known cause");
+            format!("{name} {} {failure}", fail.delivery_tag)
+        }
+        ToServer::JobRelease(release) => format!("{name} {}", release.delivery_tag),
         ToServer::QueueDeclare(declare) => format!("{name} {}", declare.queue),
         ToServer::QueueBind(bind) => format!("{name} {} {}", bind.queue, bind.exchange),
         ToServer::BasicQos(qos) if qos.global => format!("{name} {} global", qos.prefetch_count),

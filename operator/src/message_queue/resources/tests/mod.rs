@@ -40,6 +40,7 @@ pub(crate) fn settings() -> Settings {
         has_assigned_ids: false,
         uses_ipv6: false,
         runbook_url: None,
+        job_role: crate::scaling::JobRole::default(),
     }
 }
 

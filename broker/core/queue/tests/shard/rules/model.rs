@@ -480,6 +480,9 @@ impl Model {
         match settlement {
             Settlement::Ack => return self.remove(at),
             Settlement::Reject => return self.dead_letter(at, DeadLetterReason::Rejected),
+            Settlement::RejectWith(_) | Settlement::FailWith(_) => {
+                unreachable!("the model's clients report no causes")
+            }
             Settlement::Return => return message.state = State::Ready,
             Settlement::Requeue | Settlement::Nack | Settlement::Fail => {
                 message.count += u32::from(is_counted)
@@ -488,11 +491,6 @@ impl Model {
         message.redelivered = true;
         let count = message.count;
         let id = message.id;
-        let returned = if settlement == Settlement::Fail {
-            RetryType::Failed
-        } else {
-            RetryType::Returned
-        };
         let limit = self.settings.delivery_limit.filter(|_| is_counted);
         if limit.is_some_and(|limit| count > limit) {
             if message.logged {
@@ -503,7 +501,11 @@ impl Model {
         let delay = self
             .settings
             .retry_delay
-            .filter(|delay| delay.retry_type == RetryType::All || delay.retry_type == returned);
+            .filter(|delay| match delay.retry_type {
+                RetryType::All => true,
+                RetryType::Failed => is_counted,
+                RetryType::Returned => settlement != Settlement::Fail,
+            });
         let state = delay.map_or(State::Ready, |delay| {
             State::Returning(
                 self.now + (delay.min_millis * u64::from(count.max(1))).min(delay.max_millis),

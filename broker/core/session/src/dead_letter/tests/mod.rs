@@ -13,7 +13,7 @@ use core::num::NonZeroU16;
 
 use bytes::Bytes;
 use warren_amqp::content::encode_header_payload;
-use warren_amqp::{BasicProperties, Header, Table, TableBuilder, Value};
+use warren_amqp::{BasicProperties, Failure, Header, Table, TableBuilder, Value};
 use warren_model::command::{self, Attributes, Message};
 use warren_model::{ChannelKey, ConnectionId, QueueId, ShardId};
 use warren_queue::{DeadLetter, DeadLetterReason, Event, Receipt, Settlement, ShardInput};
@@ -36,6 +36,8 @@ pub(super) struct Node {
     pub(super) has_room: fn(&Demand) -> bool,
     /// The mark of the next dead letters.
     may_be_duplicate: bool,
+    /// The last failure of the next dead letters.
+    failure: Option<Failure>,
 }
 
 /// A publish of the router.
@@ -70,6 +72,7 @@ impl Node {
             draws: 0,
             has_room: |_| true,
             may_be_duplicate: false,
+            failure: None,
         }
     }
 
@@ -145,6 +148,7 @@ impl Node {
             queue,
             position,
             reason,
+            failure: self.failure,
             at_ms: 1_700_000_000_999,
             delivery_count: 0,
             may_be_duplicate: self.may_be_duplicate,

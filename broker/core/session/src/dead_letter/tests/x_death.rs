@@ -183,3 +183,23 @@ fn x_death_of_a_client_is_replaced() {
     );
     assert_eq!(text(headers, "kept"), "kept");
 }
+
+#[test]
+fn last_failure_describes_only_the_latest_death() {
+    let mut node = Node::new();
+    node.exchange("dlx", ExchangeKind::Fanout);
+    let work = node.queue("work", &[("x-dead-letter-exchange", "dlx")]);
+    let dead = node.queue("dead", &[]);
+    node.bind("dlx", dead, "");
+    let mut message = plain("x", "rk");
+    for (failure, expected) in [
+        (Some(Failure::ExitCode(3)), Some("exit code 3")),
+        (Some(Failure::HttpStatus(400)), Some("HTTP 400")),
+        (None, None),
+    ] {
+        node.failure = failure;
+        message = node.route_one(work, DeadLetterReason::Rejected, &message).0;
+        let header = headers(&message).get("x-last-failure");
+        assert_eq!(header, Ok(expected.map(Value::from)));
+    }
+}

@@ -19,7 +19,7 @@ const DEATH_REASONS = new Map([
 ]);
 
 /** The headers that dead-lettering adds. */
-const DEATH_HEADER = /^x-(death$|first-death-|last-death-)/;
+const DEATH_HEADER = /^x-(death$|first-death-|last-death-|last-failure$)/;
 
 /** Captures a JSON string, with the colon that follows if it is a key. */
 const JSON_STRING = /("(?:[^"\\]|\\.)*":?)/;
@@ -140,6 +140,7 @@ function deathFacts(death, entry, { vhost }) {
       'source queue': link(['queues', vhost, death.source], exactText(death.source)),
       time: death.time < 1e11 ? time(death.time * 1000) : death.time,
       attempts: death.attempts,
+      'last failure': death.failure,
       'original exchange': asText(entry?.exchange),
       'original routing key': asText(Array.isArray(keys) && keys.length === 1 ? keys[0] : keys),
     }),

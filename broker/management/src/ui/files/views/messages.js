@@ -331,6 +331,7 @@ const DEATH_COLUMNS = [
   ['Source queue', 'source', ({ death }) => death && clamped(death.source)],
   ['Attempts', 'number attempts', ({ death }) => death && count(death.attempts)],
 ];
+const FAILURE_COLUMN = ['Last failure', 'cause', ({ death }) => death?.failure && valueText(death.failure)];
 const PLAIN_COLUMNS = [
   ['Routing key', 'source', (message) => clamped(message.routing_key)],
   ['Size', 'number size', (message) => bytes(message.payload_bytes)],
@@ -349,7 +350,8 @@ function deathTime(death) {
 
 /** @param {Workbench} bench */
 function messageTable(bench, messages) {
-  const columns = hasDeadLetters(bench.list) ? DEATH_COLUMNS : PLAIN_COLUMNS;
+  let columns = hasDeadLetters(bench.list) ? DEATH_COLUMNS : PLAIN_COLUMNS;
+  if (messages.some(({ death }) => death?.failure)) columns = [...columns, FAILURE_COLUMN];
   const ids = messages.map(({ id }) => id);
   return element(
     'table',

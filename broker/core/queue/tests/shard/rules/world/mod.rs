@@ -8,7 +8,7 @@ use warren_model::command::{Attributes, PublishHead, add_checksum};
 use warren_model::{ChannelKey, ConnectionId, ConsumerKey, Message as CoreMessage, QueueId};
 use warren_queue::limits::DEAD_LETTER_RETRY_MILLIS;
 use warren_queue::{
-    DeadLettering, Deduplication, Delivery, Event, GotMessage, Overflow, PositionRange,
+    Backoff, DeadLettering, Deduplication, Delivery, Event, GotMessage, Overflow, PositionRange,
     PublishBatch, QueueKind, QueueSettings, Receipt, RetryDelay, RetryType, Settlement, ShardInput,
     ShardOutput, Subscription,
 };
@@ -76,6 +76,7 @@ fn settings(queue: u32, dice: &mut Dice) -> QueueSettings {
     }
     let retry = || RetryDelay {
         retry_type: RetryType::All,
+        backoff: Backoff::Linear,
         min_millis: 5,
         max_millis: 12,
     };

@@ -1,4 +1,4 @@
-//! The image of the Celery tutorial, built without Docker.
+//! Images of small Python applications, such as those in the tutorials, built without Docker.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,12 +10,12 @@ use super::client::python;
 use super::debian::unpack_packages;
 use crate::command::output_of;
 
-/// Writes an image called `name` to `archive`. It contains Python, the pip requirement `celery`, and
-/// the files in `source`, which Python can import.
+/// Writes an image called `name` to `archive`. It contains Python, the pip `requirement`, and
+/// the files of `source` in `/app`, from where Python can import them.
 ///
 /// # Errors
 /// This machine doesn't run Debian, or a package cannot be installed.
-pub fn write(name: &str, celery: &str, source: &Path, archive: &Path) -> Result<()> {
+pub fn write(name: &str, requirement: &str, source: &Path, archive: &Path) -> Result<()> {
     let directory = tempfile::tempdir()?;
     let root = directory.path().join("root");
     unpack_packages(&["python3", "tzdata", "coreutils"], &root)?;
@@ -24,7 +24,7 @@ pub fn write(name: &str, celery: &str, source: &Path, archive: &Path) -> Result<
     output_of(Command::new("chmod").arg("a+rx").arg(&app))?;
     output_of(
         Command::new(python()?)
-            .args(["-m", "pip", "install", "--quiet", celery, "--target"])
+            .args(["-m", "pip", "install", "--quiet", requirement, "--target"])
             .arg(&app),
     )?;
     let configuration = Configuration {
