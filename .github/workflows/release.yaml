@@ -26,7 +26,7 @@ jobs:
       run:
         shell: bash
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
       - name: Install the compiler for arm64
         run: |
           sudo apt-get update
@@ -37,7 +37,7 @@ jobs:
           # Names of images are in lower case.
           echo "IMAGES=ghcr.io/${GITHUB_REPOSITORY,,}" >> "$GITHUB_ENV"
           make release TAG="$GITHUB_REF_NAME" IMAGES="ghcr.io/${GITHUB_REPOSITORY,,}"
-      - uses: docker/setup-qemu-action@v3
+      - uses: docker/setup-qemu-action@99012661954931238ded8c8b007157a8430204e1 # v4.4.0
       - name: Build and test the image on Alpine
         run: |
           version=${GITHUB_REF_NAME#v}
@@ -56,7 +56,7 @@ jobs:
         run: |
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$TOKEN"
           helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$TOKEN"
-      - uses: sigstore/cosign-installer@v3
+      - uses: sigstore/cosign-installer@881c63bd87e38389154debd8331404ce7ca8a3ab # v4.1.4
       - name: Push and sign images
         id: images
         run: |
@@ -87,19 +87,19 @@ jobs:
           echo "digest=$digest" >> "$GITHUB_OUTPUT"
           cosign sign --yes "$IMAGES/broker@$digest"
       - name: Attest the provenance of the image on Alpine
-        uses: actions/attest-build-provenance@v3
+        uses: actions/attest-build-provenance@4d101475d8b20a2381f78447822ac1eab6504dd8 # v4.2.2
         with:
           subject-name: ${{ env.IMAGES }}/broker
           subject-digest: ${{ steps.alpine.outputs.digest }}
           push-to-registry: true
       - name: Attest the provenance of the broker's image
-        uses: actions/attest-build-provenance@v3
+        uses: actions/attest-build-provenance@4d101475d8b20a2381f78447822ac1eab6504dd8 # v4.2.2
         with:
           subject-name: ${{ env.IMAGES }}/broker
           subject-digest: ${{ steps.images.outputs.broker }}
           push-to-registry: true
       - name: Attest the provenance of the operator's image
-        uses: actions/attest-build-provenance@v3
+        uses: actions/attest-build-provenance@4d101475d8b20a2381f78447822ac1eab6504dd8 # v4.2.2
         with:
           subject-name: ${{ env.IMAGES }}/operator
           subject-digest: ${{ steps.images.outputs.operator }}
@@ -109,7 +109,7 @@ jobs:
           helm push "target/distrib/warren-${GITHUB_REF_NAME#v}.tgz" "oci://$IMAGES/charts" 2>&1 | tee pushed.txt
           cosign sign --yes "$IMAGES/charts/warren@$(sed -n 's/^Digest: //p' pushed.txt)"
       - name: Attest the provenance of the files
-        uses: actions/attest-build-provenance@v3
+        uses: actions/attest-build-provenance@4d101475d8b20a2381f78447822ac1eab6504dd8 # v4.2.2
         with:
           subject-path: target/distrib/*
       - name: Create the GitHub release

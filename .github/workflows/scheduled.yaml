@@ -43,12 +43,12 @@ jobs:
           - name: optimised broker
             command: make --keep-going limits bench WARREN_FULL_SAMPLES=1 BENCH=--smoke-test
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
       - uses: ./.github/actions/setup
         with:
           cache: ${{ matrix.name }}
       - run: ${{ matrix.command }}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@cf430e030ddbb5b0abf93d22962f4752f3646cd9 # v7.0.2
         if: always()
         with:
           name: ${{ matrix.name }}

@@ -10,6 +10,12 @@ use warren_host::command::output_of;
 use warren_host::conda::CondaPackage;
 use warren_testkit::release::workspace;
 
+const ACTIONLINT: CondaPackage = CondaPackage {
+    name: "actionlint",
+    version: "1.7.12",
+    program: "actionlint",
+};
+
 const BIOME: CondaPackage = CondaPackage {
     name: "biome",
     version: "2.4.10",
@@ -46,6 +52,12 @@ const NODE: CondaPackage = CondaPackage {
     program: "npx",
 };
 
+const SHELLCHECK: CondaPackage = CondaPackage {
+    name: "shellcheck",
+    version: "0.11.0",
+    program: "shellcheck",
+};
+
 /// From npm, because conda-forge's package is two major versions behind.
 const TYPESCRIPT: &str = "typescript@7.1.2";
 
@@ -66,6 +78,12 @@ pub(crate) fn run(program: &str, arguments: &[String]) -> Result<()> {
 fn command(program: &str) -> Result<Command> {
     if program == "tsc" {
         return tsc();
+    }
+    if program == ACTIONLINT.program {
+        // Without shellcheck, actionlint silently skips the scripts in a workflow.
+        let mut command = Command::new(ACTIONLINT.install()?);
+        command.arg("-shellcheck").arg(SHELLCHECK.install()?);
+        return Ok(command);
     }
     let package = [BIOME, DENY, LYCHEE, MDBOOK]
         .into_iter()
