@@ -1,4 +1,4 @@
-//! The Helm chart, with the images of the release.
+//! The Helm chart with the images of the release, and the same as a plain manifest.
 
 use std::fs;
 use std::path::Path;
@@ -7,7 +7,10 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use warren_testkit::command::output_of;
 use warren_testkit::machine::programs::Programs;
-use warren_testkit::release::workspace;
+use warren_testkit::release::{VERSION, workspace};
+
+/// The namespace and the release name in the install manifest, as in the documentation.
+const NAME: &str = "warren";
 
 /// Packages the chart. Its default images are those of the registry and path `images`.
 pub(crate) fn package(images: &str, dist: &Path) -> Result<()> {
@@ -34,6 +37,20 @@ pub(crate) fn package(images: &str, dist: &Path) -> Result<()> {
         .arg("--destination")
         .arg(dist);
     output_of(&mut package).map(drop)
+}
+
+/// Renders the packaged chart with its default values, for `kubectl apply`.
+///
+/// Without a cluster to ask, the chart injects sidecars with its webhook, which works on every supported Kubernetes.
+pub(crate) fn write_install_manifest(dist: &Path) -> Result<()> {
+    let mut template = Command::new(Programs::installed_clients()?.path("helm"));
+    template
+        .args(["template", NAME, "--namespace", NAME])
+        .arg(dist.join(format!("warren-{VERSION}.tgz")));
+    let objects = output_of(&mut template)?;
+    let namespace = format!("apiVersion: v1\nkind: Namespace\nmetadata:\n  name: {NAME}\n");
+    let path = dist.join(format!("warren-install-{VERSION}.yaml"));
+    fs::write(&path, namespace + &objects).with_context(|| format!("write {}", path.display()))
 }
 
 fn with_images(text: &str, images: &str) -> Result<String> {

@@ -5,6 +5,7 @@
 //! | `warren-<version>-linux-<architecture>.tar.gz` | the static programs |
 //! | `image-<part>-<version>-linux-<architecture>.tar` | a container image for `docker load` |
 //! | `warren-<version>.tgz` | the Helm chart |
+//! | `warren-install-<version>.yaml` | the chart with its default values, for `kubectl apply` |
 //! | `warren-crds-<version>.yaml` | the CustomResourceDefinitions |
 //! | `warren-krew-<version>.yaml` | the manifest of the kubectl plugin |
 //! | `warren-<part>-<version>.cdx.json` | the dependencies of a program, as CycloneDX |
@@ -63,6 +64,7 @@ fn main() -> Result<()> {
         build(architecture, &images, &dist)?;
     }
     chart::package(&images, &dist)?;
+    chart::write_install_manifest(&dist)?;
     krew::write(repository(&images), &dist)?;
     write_definitions(&dist)?;
     sbom::write(&dist)?;
