@@ -12,9 +12,11 @@
 //! | `random` | random numbers for the state machines |
 //! | `logging` | filtered logging to standard error |
 //! | `blocking`, `timer`, `wall_clock` | threads for blocking work; a timer for frequently changing deadlines; wall-clock time |
+//! | `duration` | parsing durations in flags |
 //! | `limits` | sizes and timeouts for these modules |
 
 pub mod blocking;
+pub mod duration;
 pub mod https_client;
 pub mod limits;
 pub mod logging;

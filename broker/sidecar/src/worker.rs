@@ -63,8 +63,8 @@ pub(crate) fn queue_name(text: &str) -> Result<String, String> {
 
 /// Parses a positive duration from a flag.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    match humantime::parse_duration(text) {
-        Ok(duration) if !duration.is_zero() => Ok(duration),
+    match warren_platform::duration::parse(text) {
+        Some(duration) if !duration.is_zero() => Ok(duration),
         _ => Err("expected a duration with a unit, such as 30s or 2h".into()),
     }
 }

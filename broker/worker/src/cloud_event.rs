@@ -2,10 +2,9 @@
 //!
 //! See sections 3.1 of the HTTP binding and 3.1.3 of the AMQP binding of CloudEvents 1.0.2.
 
-use std::time::{Duration, UNIX_EPOCH};
-
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue};
+use jiff::Timestamp;
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
 use warren_platform::random::random;
 
@@ -16,9 +15,6 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 
 /// The ASCII characters to percent-encode in a segment of a URI.
 const ESCAPED_IN_URI: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
-
-/// The first second of the year 10000, which RFC 3339 can't express.
-const TIMESTAMP_END: u64 = 253_402_300_800;
 
 /// Returns the request headers for `message`.
 ///
@@ -46,8 +42,10 @@ pub(crate) fn headers(queue: &str, message: &Message) -> HeaderMap {
     if !message.routing_key.is_empty() {
         set("ce-subject", &message.routing_key);
     }
-    if let Some(seconds @ ..TIMESTAMP_END) = properties.timestamp {
-        let time = humantime::format_rfc3339(UNIX_EPOCH + Duration::from_secs(seconds));
+    // A timestamp in milliseconds, which some publishers send, is out of range.
+    if let Some(Ok(seconds)) = properties.timestamp.map(i64::try_from)
+        && let Ok(time) = Timestamp::from_second(seconds)
+    {
         set("ce-time", &time.to_string());
     }
     for (name, value) in [

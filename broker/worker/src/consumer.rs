@@ -234,10 +234,7 @@ impl<'a> Consumer<'a> {
             && self.subscription == Subscription::Active
             && self.last_busy.elapsed() >= limit
         {
-            info!(
-                "no message for {}; exiting",
-                humantime::Duration::from(limit)
-            );
+            info!("no message for {limit:?}; exiting");
             self.stop.cancel();
         }
     }

@@ -110,7 +110,7 @@ impl Retries {
 /// Parses `MIN..MAX` into milliseconds.
 fn backoff(text: &str) -> Result<(u64, u64), &'static str> {
     let millis = |text: &str| {
-        let millis = humantime::parse_duration(text).ok()?.as_millis();
+        let millis = warren_platform::duration::parse(text)?.as_millis();
         u64::try_from(millis).ok()
     };
     let (min, max) = text

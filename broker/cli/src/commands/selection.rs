@@ -67,7 +67,7 @@ pub(super) fn header(text: &str) -> Result<(String, String), &'static str> {
 }
 
 fn unix_seconds(text: &str) -> Result<u64, &'static str> {
-    if let Ok(ago) = humantime::parse_duration(text) {
+    if let Some(ago) = warren_platform::duration::parse(text) {
         return Ok((wall_clock_ms() / 1_000).saturating_sub(ago.as_secs()));
     }
     match warren_config::parse_time(text) {
