@@ -20,7 +20,7 @@ check_toolchain() {
       "Run it in a Linux virtual machine, or build the images with Docker as docs/tutorials/kubernetes.md describes." ;;
   esac
   installed cargo || fail "The demo needs Rust. Install it from https://rustup.rs."
-  echo 'int main(void) { return 0; }' | cc -static -x c -o /dev/null - 2>/dev/null ||
+  cc -static -x c -o /dev/null - <<<'int main(void) { return 0; }' 2>/dev/null ||
     fail "The demo needs a C compiler that can link static binaries." \
       "Install build-essential on Debian or Ubuntu, or gcc and glibc-static on Fedora."
 }
