@@ -47,7 +47,7 @@ spec:
       name: Detail
       priority: 1
       type: string
-    name: v1alpha1
+    name: v1beta1
     schema:
       openAPIV3Schema:
         description: >-

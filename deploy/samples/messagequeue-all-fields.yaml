@@ -1,5 +1,5 @@
 # Shows every MessageQueue field. In your own manifests, set only those where you don't want the default.
-apiVersion: warrenmq.dev/v1alpha1
+apiVersion: warrenmq.dev/v1beta1
 kind: MessageQueue
 metadata:
   name: orders

@@ -1,4 +1,4 @@
-apiVersion: warrenmq.dev/v1alpha1
+apiVersion: warrenmq.dev/v1beta1
 kind: MessageQueue
 metadata: {name: billing}
 spec:

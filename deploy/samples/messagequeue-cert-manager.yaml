@@ -27,7 +27,7 @@ metadata:
 spec:
   ca: {secretName: authority}
 ---
-apiVersion: warrenmq.dev/v1alpha1
+apiVersion: warrenmq.dev/v1beta1
 kind: MessageQueue
 metadata:
   name: hello

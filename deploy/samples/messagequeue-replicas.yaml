@@ -1,6 +1,6 @@
 # A replicated cluster of three brokers. If a broker or its node fails, no confirmed messages are lost and clients
 # can reconnect within seconds.
-apiVersion: warrenmq.dev/v1alpha1
+apiVersion: warrenmq.dev/v1beta1
 kind: MessageQueue
 metadata:
   name: orders

@@ -1,5 +1,5 @@
 # One broker with a small volume. The Secret hello-default-user contains its address and credentials.
-apiVersion: warrenmq.dev/v1alpha1
+apiVersion: warrenmq.dev/v1beta1
 kind: MessageQueue
 metadata:
   name: hello

@@ -1,5 +1,5 @@
 # Migrates a running RabbitMQ into the MessageQueue `hello`. See docs/guides/migrate-from-rabbitmq.md.
-apiVersion: warrenmq.dev/v1alpha1
+apiVersion: warrenmq.dev/v1beta1
 kind: Migration
 metadata:
   name: from-rabbitmq
@@ -14,7 +14,7 @@ spec:
   accept: [message-ttl]                # names from status.risks
   maxPauseSeconds: 120                 # how long clients wait for the backlog
 ---
-apiVersion: warrenmq.dev/v1alpha1
+apiVersion: warrenmq.dev/v1beta1
 kind: MessageQueue
 metadata:
   name: hello

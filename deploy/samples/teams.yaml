@@ -1,7 +1,7 @@
 # A multi-tenant broker, showing every Queue and QueueAccess field. See docs/reference/tenants.md.
 # Before applying this, create the namespaces shop, billing and platform, and label the first two messaging=yes.
 # You also need the ServiceAccounts shop/invoices and billing/payments, and the Deployment shop/invoices.
-apiVersion: warrenmq.dev/v1alpha1
+apiVersion: warrenmq.dev/v1beta1
 kind: Queue
 metadata: {name: invoices, namespace: shop}
 spec:
@@ -39,7 +39,7 @@ spec:
   # paused: true                 # stops deliveries to all consumers
   deletionPolicy: Retain         # Delete discards the messages when you delete this Queue
 ---
-apiVersion: warrenmq.dev/v1alpha1
+apiVersion: warrenmq.dev/v1beta1
 kind: QueueAccess
 metadata: {name: invoices, namespace: shop}
 spec:
@@ -50,7 +50,7 @@ spec:
   declare: ["replies.*"]         # names that the application declares itself
   management: true               # for `kubectl warren` and the management API
 ---
-apiVersion: warrenmq.dev/v1alpha1
+apiVersion: warrenmq.dev/v1beta1
 kind: QueueAccess
 metadata: {name: payments, namespace: billing}
 spec:
@@ -58,14 +58,14 @@ spec:
   serviceAccount: payments
   publishTo: [{namespace: shop, exchange: orders}]
 ---
-apiVersion: warrenmq.dev/v1alpha1
+apiVersion: warrenmq.dev/v1beta1
 kind: Queue
 metadata: {name: paid, namespace: billing}
 spec:
   messageQueue: {name: shared, namespace: platform}
   bindings: [{namespace: shop, exchange: orders, routingKey: order.paid}]
 ---
-apiVersion: warrenmq.dev/v1alpha1
+apiVersion: warrenmq.dev/v1beta1
 kind: MessageQueue
 metadata: {name: shared, namespace: platform}
 spec:

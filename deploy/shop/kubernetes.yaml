@@ -4,7 +4,7 @@ apiVersion: v1
 kind: ServiceAccount
 metadata: {name: shop}
 ---
-apiVersion: warrenmq.dev/v1alpha1
+apiVersion: warrenmq.dev/v1beta1
 kind: MessageQueue
 metadata: {name: shop}
 spec:

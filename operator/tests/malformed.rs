@@ -56,7 +56,7 @@ fn server_with(object: Value, written: Arc<Mutex<Vec<Value>>>) -> Client {
 async fn a_message_queue_of_another_definition_is_reported_and_left_alone() {
     let written = Arc::default();
     let queue = json!({
-        "apiVersion": "warrenmq.dev/v1alpha1",
+        "apiVersion": "warrenmq.dev/v1beta1",
         "kind": "MessageQueue",
         "metadata": {"name": "hello", "namespace": "default", "uid": "1"},
         "spec": {"replicas": "many"},

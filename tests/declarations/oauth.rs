@@ -19,7 +19,7 @@ use super::*;
 /// `directory`.
 fn mount(directory: &DataDirectory, auth: Value, issuer_config_maps: ConfigMaps) -> Result<String> {
     let queue = json!({
-        "apiVersion": "warrenmq.dev/v1alpha1", "kind": "MessageQueue",
+        "apiVersion": "warrenmq.dev/v1beta1", "kind": "MessageQueue",
         "metadata": {"name": "hello", "namespace": "default", "uid": "1"},
         "spec": {"tls": {"mode": "Disabled"}, "auth": auth},
     });

@@ -51,8 +51,7 @@ pub(crate) struct Restored {
     pub(crate) source: String,
     /// The restored recovery point, in RFC 3339.
     pub(crate) time: String,
-    /// `None` if an earlier release restored the cluster.
-    pub(crate) settings: Option<RestoreSettings>,
+    pub(crate) settings: RestoreSettings,
     pub(crate) takeover: Takeover,
     /// The first corruption that was accepted as a loss, or a recent loss on the writer's disk. If set, messages from
     /// before `time` may be missing too.
@@ -176,9 +175,8 @@ impl Parameters {
     /// # Errors
     /// `[restore]` asks for a promotion that this cluster never made, so clients would get stale messages.
     pub fn check_restore(&self, config: &RestoreConfig, problems: &Problems) -> anyhow::Result<()> {
-        let used = match self.origin().map(|restored| restored.settings) {
-            Some(Some(settings)) => settings,
-            Some(None) => return Ok(()),
+        let used = match self.origin() {
+            Some(restored) => restored.settings,
             None => RestoreSettings::default(),
         };
         let effect = used.effect_of(config);

@@ -486,7 +486,7 @@ impl RestoredDirectory {
             original: state.cluster.clone(),
             source: source.url.clone(),
             time: rfc3339(state.end.recovery_point.time),
-            settings: Some(settings),
+            settings,
             takeover,
             corruption,
             missing_until,

@@ -51,7 +51,7 @@ spec:
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
-    name: v1alpha1
+    name: v1beta1
     schema:
       openAPIV3Schema:
         description: >-
@@ -4472,7 +4472,7 @@ spec:
       name: Detail
       priority: 1
       type: string
-    name: v1alpha1
+    name: v1beta1
     schema:
       openAPIV3Schema:
         description: >-
@@ -5251,7 +5251,7 @@ spec:
       name: Detail
       priority: 1
       type: string
-    name: v1alpha1
+    name: v1beta1
     schema:
       openAPIV3Schema:
         description: >-
@@ -5521,7 +5521,7 @@ spec:
       name: Detail
       priority: 1
       type: string
-    name: v1alpha1
+    name: v1beta1
     schema:
       openAPIV3Schema:
         description: >-

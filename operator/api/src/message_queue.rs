@@ -37,7 +37,7 @@ use super::vhost_limits::VhostLimits;
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[kube(
     group = "warrenmq.dev",
-    version = "v1alpha1",
+    version = "v1beta1",
     kind = "MessageQueue",
     plural = "messagequeues",
     singular = "messagequeue",

@@ -20,7 +20,7 @@ use super::shared::SecretRef;
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[kube(
     group = "warrenmq.dev",
-    version = "v1alpha1",
+    version = "v1beta1",
     kind = "Migration",
     plural = "migrations",
     singular = "migration",

@@ -22,7 +22,7 @@ use super::shared::{Arguments, DeletionPolicy};
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[kube(
     group = "warrenmq.dev",
-    version = "v1alpha1",
+    version = "v1beta1",
     kind = "Queue",
     root = "NamespaceQueue",
     plural = "queues",

@@ -20,7 +20,7 @@ use super::queue::{MessageQueueRef, QueueStatus};
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[kube(
     group = "warrenmq.dev",
-    version = "v1alpha1",
+    version = "v1beta1",
     kind = "QueueAccess",
     plural = "queueaccesses",
     singular = "queueaccess",

@@ -12,7 +12,7 @@ metadata:
   name: orders-ca
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -33,7 +33,7 @@ metadata:
   name: orders-ca
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -66,7 +66,7 @@ metadata:
   name: orders-default-user
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -88,7 +88,7 @@ metadata:
   name: orders-tls
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -109,7 +109,7 @@ metadata:
   name: orders-broker
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -250,7 +250,7 @@ metadata:
   name: orders-config
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -267,7 +267,7 @@ metadata:
   name: orders-nodes
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -314,7 +314,7 @@ metadata:
   name: orders
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -350,7 +350,7 @@ metadata:
   name: orders
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -374,7 +374,7 @@ metadata:
   name: orders
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -491,7 +491,7 @@ metadata:
   name: orders
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -829,7 +829,7 @@ metadata:
   name: orders
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -885,7 +885,7 @@ metadata:
   name: orders
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -1033,7 +1033,7 @@ metadata:
   name: orders-management
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -1060,7 +1060,7 @@ metadata:
   name: orders-management
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -1088,7 +1088,7 @@ metadata:
   name: orders-management
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders

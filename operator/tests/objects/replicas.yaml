@@ -12,7 +12,7 @@ metadata:
   name: orders-ca
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -33,7 +33,7 @@ metadata:
   name: orders-ca
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -65,7 +65,7 @@ metadata:
   name: orders-default-user
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -87,7 +87,7 @@ metadata:
   name: orders-tls
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -110,7 +110,7 @@ metadata:
   name: orders-nodes-tls
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -213,7 +213,7 @@ metadata:
   name: orders-config
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -230,7 +230,7 @@ metadata:
   name: orders-nodes
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -274,7 +274,7 @@ metadata:
   name: orders
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -302,7 +302,7 @@ metadata:
   name: orders
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -326,7 +326,7 @@ metadata:
   name: orders
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -392,7 +392,7 @@ metadata:
   name: orders
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -600,7 +600,7 @@ metadata:
   name: orders
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders
@@ -647,7 +647,7 @@ metadata:
   name: orders
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: orders

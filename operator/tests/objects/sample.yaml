@@ -12,7 +12,7 @@ metadata:
   name: hello-ca
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: hello
@@ -33,7 +33,7 @@ metadata:
   name: hello-ca
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: hello
@@ -65,7 +65,7 @@ metadata:
   name: hello-default-user
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: hello
@@ -87,7 +87,7 @@ metadata:
   name: hello-tls
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: hello
@@ -125,7 +125,7 @@ metadata:
   name: hello-config
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: hello
@@ -142,7 +142,7 @@ metadata:
   name: hello-nodes
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: hello
@@ -186,7 +186,7 @@ metadata:
   name: hello
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: hello
@@ -214,7 +214,7 @@ metadata:
   name: hello
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: hello
@@ -242,7 +242,7 @@ metadata:
   name: hello
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: hello
@@ -450,7 +450,7 @@ metadata:
   name: hello
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: hello
@@ -497,7 +497,7 @@ metadata:
   name: hello
   namespace: default
   ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
+  - apiVersion: warrenmq.dev/v1beta1
     controller: true
     kind: MessageQueue
     name: hello

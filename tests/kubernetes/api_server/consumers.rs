@@ -185,7 +185,7 @@ impl Fleet {
         });
         let consumers: Vec<Consumer> = vec![serde_json::from_value(consumer).unwrap()];
         let queue = json!({
-            "apiVersion": "warrenmq.dev/v1alpha1", "kind": "MessageQueue",
+            "apiVersion": "warrenmq.dev/v1beta1", "kind": "MessageQueue",
             "metadata": {"name": "hello", "namespace": setup.namespace}, "spec": {"consumers": consumers},
         });
         let spec = ScalingSpec {

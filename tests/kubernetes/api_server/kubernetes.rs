@@ -214,7 +214,7 @@ pub(crate) async fn apply(
     spec: Value,
 ) -> Result<MessageQueue, kube::Error> {
     let manifest = json!({
-        "apiVersion": "warrenmq.dev/v1alpha1", "kind": "MessageQueue", "metadata": {"name": name}, "spec": spec,
+        "apiVersion": "warrenmq.dev/v1beta1", "kind": "MessageQueue", "metadata": {"name": name}, "spec": spec,
     });
     let api: Api<MessageQueue> = Api::namespaced(client.clone(), namespace);
     api.patch(

@@ -619,7 +619,7 @@ async fn job_consumers_are_validated_in_both_kinds() {
             consumer[field] = value.clone();
         }
         let spec = json!({"messageQueue": {"name": "hello", "namespace": setup.namespace}, "consumers": [consumer]});
-        let object = json!({"apiVersion": "warrenmq.dev/v1alpha1", "kind": "Queue", "metadata": {"name": "q"}, "spec": spec});
+        let object = json!({"apiVersion": "warrenmq.dev/v1beta1", "kind": "Queue", "metadata": {"name": "q"}, "spec": spec});
         let as_queue = queues.patch("q", &parameters, &Patch::Apply(object)).await;
         consumer["queue"] = json!("q");
         let as_entry = setup.apply("hello", json!({"consumers": [consumer]})).await;
@@ -670,7 +670,7 @@ async fn fairness_keys_limits_and_backoff_are_validated_in_both_kinds() {
             .apply("hello", json!({"topology": {"queues": [spec]}}))
             .await;
         spec["messageQueue"] = json!({"name": "hello", "namespace": setup.namespace});
-        let object = json!({"apiVersion": "warrenmq.dev/v1alpha1", "kind": "Queue", "metadata": {"name": "q"}, "spec": spec});
+        let object = json!({"apiVersion": "warrenmq.dev/v1beta1", "kind": "Queue", "metadata": {"name": "q"}, "spec": spec});
         let as_queue = queues.patch("q", &parameters, &Patch::Apply(object)).await;
         [in_topology.map(drop), as_queue.map(drop)]
     };

@@ -209,7 +209,7 @@ impl Queue<'_> {
         let name = format!("{}-{name}", self.name);
         spec["messageQueue"] = json!({"name": self.name, "namespace": NAMESPACE});
         let metadata = json!({"name": name, "namespace": TENANT});
-        let object = json!({"apiVersion": "warrenmq.dev/v1alpha1", "kind": kind, "metadata": metadata, "spec": spec});
+        let object = json!({"apiVersion": "warrenmq.dev/v1beta1", "kind": kind, "metadata": metadata, "spec": spec});
         self.kubernetes.apply(&object.to_string())?;
         wait_until_ready(self.kubernetes, TENANT, &format!("{kind}/{name}"))
     }

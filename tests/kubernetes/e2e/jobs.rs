@@ -72,10 +72,10 @@ pub(crate) fn check_faults(kubernetes: &Kubernetes) -> Result<()> {
     let broker = json!({"name": BROKER, "namespace": BROKER});
     let queue =
         json!({"messageQueue": broker, "deadLetters": {"after": 3}, "consumers": [consumer()]});
-    jobs.apply("warrenmq.dev/v1alpha1", "Queue", "videos", &queue)?;
+    jobs.apply("warrenmq.dev/v1beta1", "Queue", "videos", &queue)?;
     let access =
         json!({"messageQueue": broker, "serviceAccount": "default", "consume": ["videos"]});
-    jobs.apply("warrenmq.dev/v1alpha1", "QueueAccess", "videos", &access)?;
+    jobs.apply("warrenmq.dev/v1beta1", "QueueAccess", "videos", &access)?;
     jobs.apply_template("sh", "v1")?;
     jobs.grant_permission()?;
     jobs.kubectl(&[
@@ -185,7 +185,7 @@ fn start_broker(kubernetes: &Kubernetes, mut spec: Value) -> Result<()> {
     create_namespace(kubernetes, BROKER)?;
     spec["storage"] = json!({"size": "1Gi", "deletionPolicy": "Delete"});
     let metadata = json!({"name": BROKER, "namespace": BROKER});
-    let broker = json!({"apiVersion": "warrenmq.dev/v1alpha1", "kind": "MessageQueue", "metadata": metadata, "spec": spec});
+    let broker = json!({"apiVersion": "warrenmq.dev/v1beta1", "kind": "MessageQueue", "metadata": metadata, "spec": spec});
     kubernetes.apply(&broker.to_string())?;
     kubernetes.load_image(&shell_image::archive()?)?;
     installation::wait_until_ready(kubernetes, BROKER, "mq/studio")

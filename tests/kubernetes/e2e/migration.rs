@@ -55,7 +55,7 @@ pub(crate) fn check(kubernetes: &Kubernetes, release: &Release) -> Result<()> {
     let migration = |name: &str| {
         let spec = json!({"messageQueue": {"name": NEW}, "source": {"secretRef": {"name": OLD}}});
         let metadata = json!({"name": name, "namespace": NAMESPACE});
-        json!({"apiVersion": "warrenmq.dev/v1alpha1", "kind": "Migration", "metadata": metadata, "spec": spec}).to_string()
+        json!({"apiVersion": "warrenmq.dev/v1beta1", "kind": "Migration", "metadata": metadata, "spec": spec}).to_string()
     };
     kubernetes.apply(&migration("first"))?;
     assert_eq!(shop.field(MIGRATION, "{.status.phase}")?, "Pending");

@@ -147,7 +147,7 @@ pub(crate) fn manifest(name: &str, mut spec: Value) -> String {
         spec["replicas"] = replicas().into();
     }
     json!({
-        "apiVersion": "warrenmq.dev/v1alpha1",
+        "apiVersion": "warrenmq.dev/v1beta1",
         "kind": "MessageQueue",
         "metadata": {"name": name, "namespace": NAMESPACE},
         "spec": spec,

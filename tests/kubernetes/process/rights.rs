@@ -104,7 +104,7 @@ fn assert_refused(what: &str, result: Result<(), String>, reason: &str) {
 #[tokio::test]
 async fn queue_access_can_own_only_a_copy_of_a_ca() {
     let clients = TwoClients::new("copied-ca").await;
-    let owner = json!({"apiVersion": "warrenmq.dev/v1alpha1", "kind": "QueueAccess", "name": "a", "uid": "1"});
+    let owner = json!({"apiVersion": "warrenmq.dev/v1beta1", "kind": "QueueAccess", "name": "a", "uid": "1"});
     let labels = json!({"app.kubernetes.io/managed-by": "warren-operator"});
     let copy = json!({
         "apiVersion": "v1",

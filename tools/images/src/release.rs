@@ -180,13 +180,12 @@ impl BuiltImage {
         }
         if part == "broker" {
             image.add_program(&programs.join(SIDECAR))?;
-            // Earlier releases do not have this program.
-            if let Ok(program) = std::fs::read(programs.join(VOLUME)) {
-                let capabilities = VOLUME_CAPABILITIES;
-                image
-                    .layer
-                    .privileged_program(VOLUME, program, capabilities);
-            }
+            let volume = programs.join(VOLUME);
+            let program =
+                std::fs::read(&volume).with_context(|| format!("read {}", volume.display()))?;
+            image
+                .layer
+                .privileged_program(VOLUME, program, VOLUME_CAPABILITIES);
             image.layer.directory("var/lib/rabbitmq", 0o755, USER);
             image.layer.directory("tmp", 0o1777, 0);
             for (path, line) in USERS {

@@ -20,7 +20,7 @@
 //! | 20 | delete global parameter | name |
 //! | 22 | put shovel | vhost name · name · user name, empty for an administrator · definition text |
 //! | 23 | delete shovel | vhost name · name |
-//! | 24 | delete migration | text, which is ignored: earlier releases stored a gradual migration in it |
+//! | 24 | delete migration | none |
 //! | 26 | put migration | state text · stage u8 · u32 count of vhost names · the names |
 
 use alloc::sync::Arc;
@@ -159,10 +159,7 @@ impl AdministrationChange {
                 put_names(kind::DELETE_SHOVEL, [vhost, name], out)
             }
             Self::SetMigration(Some(record)) => encode_migration(record, out),
-            Self::SetMigration(None) => {
-                out.push(kind::DELETE_MIGRATION);
-                put_text("", out);
-            }
+            Self::SetMigration(None) => out.push(kind::DELETE_MIGRATION),
             Self::PutGlobalParameter { name, value } => {
                 put_names(kind::PUT_GLOBAL_PARAMETER, [name], out);
                 put_text(value, out);
@@ -227,10 +224,7 @@ impl AdministrationChange {
                 name: reader.name()?,
             },
             kind::PUT_MIGRATION => Self::SetMigration(Some(Arc::new(decode_migration(reader)?))),
-            kind::DELETE_MIGRATION => {
-                reader.text()?;
-                Self::SetMigration(None)
-            }
+            kind::DELETE_MIGRATION => Self::SetMigration(None),
             unknown => return Err(ChangeError::UnknownKind(unknown)),
         })
     }

@@ -81,7 +81,7 @@ impl Forwarder {
 
     async fn run(mut self, service: Service, client: Client) -> anyhow::Result<()> {
         let purpose = Purpose::Client(ForwardedClient {
-            service,
+            protocol: service.protocol().to_owned(),
             peer: client.peer,
             local: client.local,
         });

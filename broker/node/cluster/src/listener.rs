@@ -201,15 +201,16 @@ impl LocalNode {
         clients: &ClientSenders,
     ) -> anyhow::Result<()> {
         let ForwardedClient {
-            service,
+            protocol,
             peer,
             local,
         } = client;
         // Reject rather than queue: the follower retries for a few seconds, and another node may be the leader by then.
-        if !self.consensus.view().borrow().leads || !clients.has_server(service) {
-            let reason = format!("this node is not serving {service:?} clients at the moment");
+        let leads = self.consensus.view().borrow().leads;
+        let Some(service) = clients.running_service(&protocol).filter(|_| leads) else {
+            let reason = format!("this node is not serving {protocol} clients at the moment");
             return Ok(wire::send(&mut stream, &Answer::Refused(reason)).await?);
-        }
+        };
         self.welcome(&mut stream).await?;
         set_client_options(&mut stream, peer.ip())?;
         let client = Client {
@@ -323,8 +324,8 @@ impl LocalNode {
             cluster: own.cluster,
             generation: own.generation,
             membership: self.consensus.membership(),
-            release: Some(env!("CARGO_PKG_VERSION").into()),
-            backup_destination: Some(self.backup_destination.clone()),
+            release: env!("CARGO_PKG_VERSION").into(),
+            backup_destination: self.backup_destination.clone(),
         }
     }
 

@@ -257,8 +257,8 @@ pub(super) struct Peers {
 struct Peer {
     address: Arc<str>,
     process: ProcessId,
-    release: Option<Arc<str>>,
-    backup_destination: Option<String>,
+    release: Arc<str>,
+    backup_destination: String,
     connected_at: Instant,
     /// `None` while the node is disconnected.
     messages: Option<mpsc::Sender<Message>>,
@@ -289,16 +289,14 @@ impl Peers {
 
     /// Returns the release that a node reported when it last connected.
     pub(super) fn release(&self, node: NodeId) -> Option<Arc<str>> {
-        self.nodes.lock().get(&node)?.release.clone()
+        Some(Arc::clone(&self.nodes.lock().get(&node)?.release))
     }
 
     /// Returns the address and backup destination of a connected node whose destination differs from `own`.
     pub(super) fn other_backup_destination(&self, own: &str) -> Option<(Arc<str>, String)> {
         for peer in self.nodes.lock().values() {
-            if peer.is_connected()
-                && let Some(other) = &peer.backup_destination
-                && other.trim_end_matches('/') != own.trim_end_matches('/')
-            {
+            let other = &peer.backup_destination;
+            if peer.is_connected() && other.trim_end_matches('/') != own.trim_end_matches('/') {
                 return Some((Arc::clone(&peer.address), other.clone()));
             }
         }
@@ -329,7 +327,7 @@ impl Peers {
         let peer = Peer {
             address: Arc::clone(address),
             process: welcome.process,
-            release: welcome.release.as_deref().map(Arc::from),
+            release: Arc::from(welcome.release.as_str()),
             backup_destination: welcome.backup_destination.clone(),
             connected_at: Instant::now(),
             messages,

@@ -17,7 +17,6 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::block_in_place;
 use warren_contract::survey::NodeState;
 use warren_engine::statistics::resources::NodeResources;
-use warren_net::port::Service;
 use warren_replication::{
     Batch, FromLeader, History, LogTerms, Membership, Message, NodeId, ProcessId, Rank,
     ReceivedPiece, RecordId,
@@ -82,10 +81,11 @@ pub(super) enum Purpose {
 }
 
 /// A client connection that a follower forwards to the leader.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct ForwardedClient {
-    /// The protocol of the port that the client connected to.
-    pub(super) service: Service,
+    /// The protocol of the port that the client connected to, by RabbitMQ's name, such as `amqp/ssl`. It's a string so that a
+    /// later release can forward `mqtt` or `stomp`, and get a proper refusal from a leader that doesn't serve them yet.
+    pub(super) protocol: String,
     /// The client's address.
     pub(super) peer: SocketAddr,
     /// The follower's address.
@@ -167,12 +167,10 @@ pub(super) struct Welcome {
     pub(super) cluster: u128,
     pub(super) generation: u64,
     pub(super) membership: Membership,
-    /// The node's release. Absent in the first JSON version of the protocol.
-    #[serde(default)]
-    pub(super) release: Option<String>,
-    /// The node's `backup.destination`, or empty if it has none. Older releases don't send this.
-    #[serde(default)]
-    pub(super) backup_destination: Option<String>,
+    /// The node's release, such as `0.1.0`.
+    pub(super) release: String,
+    /// The node's `backup.destination`, or empty if it has none.
+    pub(super) backup_destination: String,
 }
 
 /// The status that followers request from the leader.
@@ -180,8 +178,7 @@ pub(super) struct Welcome {
 pub(super) struct LeaderStatus {
     /// Index of the last record in the log.
     pub(super) last: u64,
-    /// Total size of the log's segments. Older releases don't send this.
-    #[serde(default)]
+    /// Total size of the log's segments, once the log is open.
     pub(super) log_bytes: Option<u64>,
     /// The node's log history, if it is the leader.
     #[serde(default)]

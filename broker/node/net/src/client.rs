@@ -75,21 +75,16 @@ impl ClientSenders {
 
     /// Queues the connection for the service's server, or drops it if there is none.
     pub async fn send(&self, service: Service, client: Client) {
-        if let Some(server) = self.server(service) {
+        if let Some((_, server)) = self.0.iter().find(|(other, _)| *other == service) {
             let _ = server.send(client).await;
         }
     }
 
-    /// Returns whether this node has a port for the service and is not stopping.
-    pub fn has_server(&self, service: Service) -> bool {
-        self.server(service)
-            .is_some_and(|server| !server.is_closed())
-    }
-
-    fn server(&self, service: Service) -> Option<&mpsc::Sender<Client>> {
+    /// Returns the service with this [protocol name](Service::protocol), unless the node has no port for it or is stopping.
+    pub fn running_service(&self, protocol: &str) -> Option<Service> {
         let mut servers = self.0.iter();
-        let (_, server) = servers.find(|(other, _)| *other == service)?;
-        Some(server)
+        let (service, server) = servers.find(|(service, _)| service.protocol() == protocol)?;
+        (!server.is_closed()).then_some(*service)
     }
 }
 

@@ -11,7 +11,7 @@ use tracing::info;
 use crate::limits::LISTEN_BACKLOG;
 
 /// The protocol of a port.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Service {
     /// AMQP 0-9-1.
     Amqp,

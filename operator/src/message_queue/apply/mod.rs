@@ -600,7 +600,7 @@ mod tests {
 
     #[test]
     fn fields_that_an_older_definition_lacks_are_left_out() {
-        let message = "failed to create typed patch object (a/hello; warrenmq.dev/v1alpha1, Kind=MessageQueue): errors:\n  \
+        let message = "failed to create typed patch object (a/hello; warrenmq.dev/v1beta1, Kind=MessageQueue): errors:\n  \
                        .status.volumeSize: field not declared in schema\n  \
                        .status.consumers[name=\"a.b\"].message: field not declared in schema";
         let fields = undeclared_fields(message);

@@ -217,7 +217,7 @@ impl Region<'_> {
             spec["standbyOf"] = json!({"source": url(source), "credentialsSecretRef": secret});
         }
         let metadata = json!({"name": "shared", "namespace": self.namespace});
-        let queue = json!({"apiVersion": "warrenmq.dev/v1alpha1", "kind": "MessageQueue", "metadata": metadata, "spec": spec});
+        let queue = json!({"apiVersion": "warrenmq.dev/v1beta1", "kind": "MessageQueue", "metadata": metadata, "spec": spec});
         create_credentials(self.kubernetes, self.namespace, self.store)?;
         self.kubernetes.apply(&queue.to_string()).map(drop)
     }

@@ -164,7 +164,7 @@ fn start(brokers: [Broker<'_>; 2], replicas: u32) -> Result<()> {
     kubernetes.apply(&namespace(GROWTH, "no").to_string())?;
     for Broker { name, .. } in brokers {
         let queue = json!({
-            "apiVersion": "warrenmq.dev/v1alpha1",
+            "apiVersion": "warrenmq.dev/v1beta1",
             "kind": "MessageQueue",
             "metadata": {"name": name, "namespace": GROWTH},
             "spec": {
@@ -258,7 +258,7 @@ impl<'a> Broker<'a> {
     /// Creates the Migration into this MessageQueue, with the step Plan.
     fn start_migration(self, source: Self, tenant: Tenant<'_>) -> Result<()> {
         let migration = json!({
-            "apiVersion": "warrenmq.dev/v1alpha1",
+            "apiVersion": "warrenmq.dev/v1beta1",
             "kind": "Migration",
             "metadata": {"name": "move", "namespace": GROWTH},
             "spec": {"messageQueue": {"name": self.name}, "source": {"messageQueue": {"name": source.name}}, "vhosts": [tenant.name]},

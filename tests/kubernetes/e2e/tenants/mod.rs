@@ -97,7 +97,7 @@ fn operators(kubernetes: &Kubernetes) -> Result<String> {
 fn apply_broker(kubernetes: &Kubernetes, limits: &Value) -> Result<()> {
     kubernetes.apply(&namespace(PLATFORM, "no").to_string())?;
     let queue = json!({
-        "apiVersion": "warrenmq.dev/v1alpha1",
+        "apiVersion": "warrenmq.dev/v1beta1",
         "kind": "MessageQueue",
         "metadata": {"name": "shared", "namespace": PLATFORM},
         "spec": {
@@ -133,7 +133,7 @@ fn namespace(name: &str, messaging: &str) -> Value {
 /// A Queue or QueueAccess for the shared broker.
 fn object(kind: &str, name: &str, mut spec: Value) -> Value {
     spec["messageQueue"] = json!({"name": "shared", "namespace": PLATFORM});
-    json!({"apiVersion": "warrenmq.dev/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec})
+    json!({"apiVersion": "warrenmq.dev/v1beta1", "kind": kind, "metadata": {"name": name}, "spec": spec})
 }
 
 /// Checks the health of an object in JSON: the result of Flux, and that of Argo CD.

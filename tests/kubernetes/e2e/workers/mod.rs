@@ -248,7 +248,7 @@ impl<'a> Worker<'a> {
         }});
         worker.apply_object("apps/v1", "Deployment", JOBS, deployment)?;
 
-        let version = "warrenmq.dev/v1alpha1";
+        let version = "warrenmq.dev/v1beta1";
         let broker = json!({"name": BROKER, "namespace": NAMESPACE});
         let mut queue = json!({"spec": {
             "messageQueue": broker,

@@ -13,7 +13,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 use warren_config::Config;
-use warren_model::command::{EntryError, PendingLinks, place_compaction};
+use warren_model::command::{PendingLinks, place_compaction};
 use warren_model::limits::ENTRY_BYTES;
 use warren_model::{Location, Place, ShardId};
 use warren_platform::logging;
@@ -27,7 +27,6 @@ use warren_storage::{
     MAX_PAYLOAD_LEN, Options, Position, Record, RecordError, Recovered, Retention, Tag,
 };
 use warren_telemetry::metrics::Metrics;
-use warren_topology::ChangeError;
 
 use crate::consensus::Consensus;
 use crate::mailbox::signal::ShardSignal;
@@ -235,19 +234,12 @@ fn recovered(
                     .map(|members| replay.members(id, members)),
                 _ => Ok(()),
             };
-            let Err(error) = applied else {
-                return Ok(());
-            };
-            skip_invalid(&error, id, tag).with_context(|| {
+            applied.with_context(|| {
                 format!(
                     "cannot apply record {id} of shard {} ({:?})",
                     shard.0, tag.kind
                 )
-            })?;
-            if tag.kind == Kind::Entry {
-                replay.corrupt(Some(shard), place, &[]);
-            }
-            Ok(())
+            })
         }
         Recovered::Corrupt {
             tag,
@@ -265,25 +257,6 @@ fn recovered(
             Ok(())
         }
     }
-}
-
-/// Logs and skips the rest of a record that passes its checksum but cannot be decoded, since failing would keep every node from
-/// starting. Returns an error if the record is in a format that another release may understand.
-fn skip_invalid(error: &anyhow::Error, id: RecordId, tag: Tag) -> anyhow::Result<()> {
-    if let Some(EntryError::Version(version)) = error.downcast_ref() {
-        return Err(EntryError::Version(*version).into());
-    }
-    if let Some(ChangeError::UnknownKind(kind)) = error.downcast_ref() {
-        return Err(ChangeError::UnknownKind(*kind).into());
-    }
-    error!(
-        %id,
-        shard = tag.shard,
-        kind = ?tag.kind,
-        error = format!("{error:#}"),
-        "skipping part of an invalid record; please report this as a bug in Warren"
-    );
-    Ok(())
 }
 
 /// Applies an entry unless the shard's snapshot already covers it.

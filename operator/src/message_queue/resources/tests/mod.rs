@@ -394,7 +394,7 @@ fn without_tls_the_service_has_the_other_port_and_no_certificate_is_mounted() {
         mode: TlsMode::Disabled,
         ..Tls::default()
     };
-    let manifest = "{apiVersion: warrenmq.dev/v1alpha1, kind: MessageQueue, metadata: {name: hello}, spec: {tls: {mode: Disabled}}}";
+    let manifest = "{apiVersion: warrenmq.dev/v1beta1, kind: MessageQueue, metadata: {name: hello}, spec: {tls: {mode: Disabled}}}";
     let plan = plan_of(manifest);
     assert_eq!(plan.spec.tls, tls);
     let objects = Objects::build(&plan);
@@ -411,7 +411,7 @@ fn without_tls_the_service_has_the_other_port_and_no_certificate_is_mounted() {
 #[test]
 fn a_certificate_of_the_user_is_mounted_and_its_ca_is_published() {
     let plan = plan_of(
-        "{apiVersion: warrenmq.dev/v1alpha1, kind: MessageQueue, metadata: {name: hello}, spec: {tls: {mode: Secret, secretName: theirs}}}",
+        "{apiVersion: warrenmq.dev/v1beta1, kind: MessageQueue, metadata: {name: hello}, spec: {tls: {mode: Secret, secretName: theirs}}}",
     );
     let objects = Objects::build(&plan);
     assert_eq!((objects.ca_secret, objects.tls_secret), (None, None));
@@ -530,7 +530,7 @@ fn missing_ca_certificates_do_not_prevent_a_start() {
 fn the_certificate_of_cert_manager_has_all_broker_names_and_is_mounted() {
     let tls = "{mode: CertManager, issuerRef: {name: ca}, certificateDuration: 90m}";
     let manifest = format!(
-        "{{apiVersion: warrenmq.dev/v1alpha1, kind: MessageQueue, metadata: {{name: hello}}, spec: {{tls: {tls}}}}}"
+        "{{apiVersion: warrenmq.dev/v1beta1, kind: MessageQueue, metadata: {{name: hello}}, spec: {{tls: {tls}}}}}"
     );
     let objects = Objects::build(&plan_of(&manifest));
     let spec = serde_json::to_value(&objects.certificate.as_ref().unwrap().spec).unwrap();
@@ -570,7 +570,7 @@ fn names_and_selectors_do_not_depend_on_the_specification() {
     let [one, other] = [
         plan(MessageQueueSpec::default()),
         plan_of(
-            "{apiVersion: warrenmq.dev/v1alpha1, kind: MessageQueue, metadata: {name: hello}, spec: {image: other, replicas: 0}}",
+            "{apiVersion: warrenmq.dev/v1beta1, kind: MessageQueue, metadata: {name: hello}, spec: {image: other, replicas: 0}}",
         ),
     ]
     .map(|plan| Objects::build(&plan).stateful_set.unwrap());
@@ -595,7 +595,7 @@ fn chart_allows_the_operator_to_write_every_owned_object() {
     let samples = [
         include_str!("../../../../../deploy/samples/messagequeue-all-fields.yaml"),
         REPLICAS,
-        "{apiVersion: warrenmq.dev/v1alpha1, kind: MessageQueue, metadata: {name: hello}, \
+        "{apiVersion: warrenmq.dev/v1beta1, kind: MessageQueue, metadata: {name: hello}, \
          spec: {tls: {mode: CertManager, issuerRef: {name: ca}}}}",
     ]
     .map(plan_of)

@@ -67,7 +67,7 @@ fn labels_for_monitoring_do_not_replace_those_of_the_operator() {
 fn metrics_need_a_token_only_if_namespaces_share_the_broker() {
     for (spec, has_token) in [("{}", false), ("{allowedNamespaces: {}}", true)] {
         let objects = Objects::build(&plan_of(&format!(
-            "{{apiVersion: warrenmq.dev/v1alpha1, kind: MessageQueue, metadata: {{name: hello}}, spec: {spec}}}"
+            "{{apiVersion: warrenmq.dev/v1beta1, kind: MessageQueue, metadata: {{name: hello}}, spec: {spec}}}"
         )));
         assert_eq!(config_file(&objects).contains("token_file"), has_token);
         assert_eq!(

@@ -30,7 +30,7 @@ fn only_a_network_policy_restricts_connections_and_an_empty_list_allows_no_peer(
     let with = |network_policy: &str| {
         let spec = format!("{{networkPolicy: {network_policy}}}");
         plan_of(&format!(
-            "{{apiVersion: warrenmq.dev/v1alpha1, kind: MessageQueue, metadata: {{name: hello}}, spec: {spec}}}"
+            "{{apiVersion: warrenmq.dev/v1beta1, kind: MessageQueue, metadata: {{name: hello}}, spec: {spec}}}"
         ))
     };
     let outside = Plan {
