@@ -59,7 +59,7 @@ fn later_byte_limit_keeps_a_backlog_whose_bodies_fit() -> Result<()> {
 }
 
 #[test]
-fn dead_letters_without_a_binding_are_counted_diagnosed_and_purged() -> Result<()> {
+fn dead_letters_without_a_binding_are_counted_diagnosed_and_not_purged() -> Result<()> {
     let directory = DataDirectory::new()?;
     let broker = Broker::start(&directory)?;
     let mut connection = confirming(&broker)?;
@@ -100,7 +100,14 @@ fn dead_letters_without_a_binding_are_counted_diagnosed_and_purged() -> Result<(
     connection.publish(to_queue("orders"), true, b"more")?;
     connection.expect(1, |method| matches!(method, ToClient::BasicNack(_)))?;
 
-    ensure!(connection.purge_queue("orders")? == 50);
+    ensure!(connection.purge_queue("orders")? == 0);
+    connection.declare_queue("dead", true, false)?;
+    let binding = Some(&serde_json::json!({"routing_key": "orders"}));
+    let path = "/api/bindings/%2F/e/amq.direct/q/dead";
+    warren_testkit::request_as("guest:guest", broker.management, "POST", path, binding)?;
+    wait_until(HANG, || {
+        Ok(connection.declare_queue("dead", true, true)?.0 == 50)
+    })?;
     wait_until(HANG, || Ok(warning()?.is_null()))?;
     connection.publish(to_queue("orders"), true, b"more")?;
     confirmed(&mut connection)

@@ -289,3 +289,22 @@ fn drops_are_still_reported_after_a_kill() -> Result<()> {
     assert_eq!(broker.api("/api/vhosts/shop")?["warnings"], json!([]));
     Ok(())
 }
+
+#[test]
+fn queue_of_a_subscriber_is_replaced_only_if_publishers_are_stopped() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = broker_with_subscribers(&directory)?;
+    let replace = |are_stopped| {
+        let body =
+            json!({"arguments": {"x-queue-type": "quorum"}, "publishers_are_stopped": are_stopped});
+        let path = "/api/warren/queues/billing/copies/replace";
+        request_as("guest:guest", broker.management, "POST", path, Some(&body))
+    };
+    let (status, answer) = replace(false)?;
+    ensure!(
+        status == 400 && answer.to_string().contains("--publishers-are-stopped"),
+        "{answer}"
+    );
+    assert_eq!(replace(true)?.0, 200);
+    Ok(())
+}

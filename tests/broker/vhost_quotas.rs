@@ -1,7 +1,5 @@
 //! Limits of stored and published bytes in a virtual host slow down its own publishers and no others.
 
-use std::io::ErrorKind;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -506,13 +504,19 @@ fn delete(broker: &Broker, path: &str) -> Result<(u16, serde_json::Value)> {
     request_as("guest:guest", broker.management, "DELETE", path, None)
 }
 
-fn expect_warning_about_dropped_dead_letters(broker: &Broker) -> Result<()> {
-    let warning = broker.wait_for_line(|line| line["dead_letters"].is_number())?;
-    assert_eq!(warning["queue"], "mail");
-    let arrived = length(&mut connect(broker, "team")?, "dead")?;
-    // Dead letters that the router had taken can still arrive.
-    ensure!(warning["dead_letters"].as_u64() >= Some(u64::from(200 - arrived)));
-    Ok(())
+/// Makes room for the dead letters of [`with_stalled_dead_letters`], and waits until all of them are in `queue`.
+fn expect_all_dead_letters(broker: &Broker, queue: &str) -> Result<()> {
+    set_limit(broker, STORED, 1 << 30)?;
+    let mut connection = connect(broker, "team")?;
+    wait_until(HANG, || Ok(length(&mut connection, queue)? == 200))
+}
+
+fn wait_for_postponed_deletion(broker: &Broker, queue: &str) -> Result<()> {
+    let is_it = |line: &serde_json::Value| {
+        let message = line["message"].as_str().unwrap_or_default();
+        line["queue"] == queue && message.starts_with("keeping an unused queue")
+    };
+    broker.wait_for_line(is_it).map(drop)
 }
 
 #[test]
@@ -532,29 +536,74 @@ fn change_that_would_drop_dead_letters_without_room_is_refused() -> Result<()> {
     // A policy that keeps the route applies. It could be the way to make room.
     let shorter = json!({"pattern": QUEUE, "definition": {"max-length": 1}});
     broker.put("/api/policies/team/shorter", &shorter)?;
-    set_limit(&broker, STORED, 1 << 30)?;
-    wait_until(HANG, || Ok(length(&mut connection, "dead")? == 200))?;
+    expect_all_dead_letters(&broker, "dead")?;
     connection.delete_queue("mail")?;
     Ok(())
 }
 
 #[test]
-fn queue_whose_dead_letters_have_no_room_can_be_deleted_after_a_purge() -> Result<()> {
+fn purge_keeps_dead_letters_without_room() -> Result<()> {
     let directory = DataDirectory::new()?;
-    let (broker, mut connection) = with_stalled_dead_letters(&directory, false)?;
+    let (broker, _connection) = with_stalled_dead_letters(&directory, false)?;
     assert_eq!(delete(&broker, "/api/queues/team/mail")?.0, 400);
     assert_eq!(delete(&broker, "/api/queues/team/mail/contents")?.0, 204);
-    connection.delete_queue("mail")?;
-    expect_warning_about_dropped_dead_letters(&broker)
+    expect_all_dead_letters(&broker, "dead")
 }
 
 #[test]
-fn auto_delete_queue_whose_dead_letters_have_no_room_ends_with_a_warning() -> Result<()> {
+fn queue_whose_dead_letters_have_no_room_can_be_deleted_after_their_target() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let (broker, mut connection) = with_stalled_dead_letters(&directory, false)?;
+    connection.delete_queue("dead")?;
+    wait_until(HANG, || {
+        Ok(broker.api("/api/queues/team/mail")?["messages"] == 0)
+    })?;
+    connection.delete_queue("mail").map(drop)
+}
+
+#[test]
+fn auto_delete_queue_stays_for_dead_letters_without_room() -> Result<()> {
     let directory = DataDirectory::new()?;
     let (broker, mut connection) = with_stalled_dead_letters(&directory, true)?;
     connection.consume("mail", false, 0)?;
     connection.close()?;
-    expect_warning_about_dropped_dead_letters(&broker)
+    wait_for_postponed_deletion(&broker, "mail")?;
+    expect_all_dead_letters(&broker, "dead")
+}
+
+#[test]
+fn queue_expires_only_after_its_dead_letters_have_found_room() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let (broker, _connection) = with_stalled_dead_letters(&directory, false)?;
+    let definition = json!({"dead-letter-exchange": "dead", "expires": 1_000});
+    broker.put(
+        "/api/policies/team/mail",
+        &json!({"pattern": "^mail$", "definition": definition}),
+    )?;
+    wait_for_postponed_deletion(&broker, "mail")?;
+    expect_all_dead_letters(&broker, "dead")?;
+    wait_until(HANG, || {
+        Ok(broker.api("/api/queues/team/mail")?["error"].is_string())
+    })
+}
+
+#[test]
+fn retry_queue_does_not_expire_while_dead_letters_wait_for_it() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let (broker, mut connection) = with_stalled_dead_letters(&directory, false)?;
+    let definition =
+        json!({"expires": 1_000, "dead-letter-exchange": "", "dead-letter-routing-key": QUEUE});
+    broker.put(
+        "/api/policies/team/dead",
+        &json!({"pattern": "^dead$", "definition": definition}),
+    )?;
+    wait_for_postponed_deletion(&broker, "dead")?;
+    // A consumer keeps the queue while the test counts.
+    connection.consume("dead", false, 1)?;
+    set_limit(&broker, STORED, 1 << 30)?;
+    wait_until(HANG, || {
+        Ok(broker.api("/api/queues/team/dead")?["messages"] == 200)
+    })
 }
 
 #[test]
@@ -717,80 +766,6 @@ fn consumers_do_not_wait_for_the_rate_of_publishers() -> Result<()> {
     wait_until(HANG, || {
         Ok(broker.metric("warren_vhost_stored_bytes{vhost=\"team\"}")? < 1.0)
     })
-}
-
-/// Publishes messages of 1 KiB as fast as the broker reads them, until `ends` is set.
-fn flood(broker: &Broker, ends: &AtomicBool) -> Result<()> {
-    let mut connection = Connection::open_as(broker.address, "guest", "guest", "team")?;
-    connection.declare_queue(QUEUE, true, false)?;
-    connection.set_send_timeout(Duration::from_secs(5))?;
-    while !ends.load(Ordering::Relaxed) {
-        match connection.publish_all((0..100).map(|_| (to_queue(QUEUE), true, vec![0; 1024]))) {
-            Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-            sent => sent?,
-        }
-    }
-    Ok(())
-}
-
-/// Returns the times until the confirms of 1,000 messages, which are a millisecond apart.
-fn confirm_times(connection: &mut Connection) -> Result<Vec<Duration>> {
-    let measure = |_| {
-        thread::sleep(Duration::from_millis(1));
-        let begin = Instant::now();
-        connection.publish(to_queue(QUEUE), true, &[0; 1024])?;
-        expect_confirm(connection).map(|()| begin.elapsed())
-    };
-    (0..4_000).map(measure).collect()
-}
-
-fn percentile(times: &mut [Duration], percent: usize) -> Duration {
-    *times.select_nth_unstable(times.len() * percent / 100).1
-}
-
-#[test]
-#[ignore = "a measurement; set WARREN_BROKER to an optimised binary"]
-fn measure_confirms_beside_the_flood_of_a_neighbour() -> Result<()> {
-    for (limit, value, rounds) in [
-        (RATE, 1 << 20, 11),
-        (RATE, 20 << 20, 11),
-        (STORED, 100 << 20, 11),
-        ("max-queues", 10, 1),
-    ] {
-        let directory = DataDirectory::new()?;
-        let broker = broker_with(&directory, limit, value)?;
-        let mut neighbour = connect(&broker, "/")?;
-        let mut alone = Vec::new();
-        let mut beside = Vec::new();
-        // Both take turns, so that noise of the machine affects them alike.
-        for _ in 0..rounds {
-            alone.push(confirm_times(&mut neighbour)?);
-            let ends = AtomicBool::new(false);
-            thread::scope(|scope| {
-                let flood = scope.spawn(|| flood(&broker, &ends));
-                thread::sleep(Duration::from_secs(1));
-                let times = confirm_times(&mut neighbour);
-                ends.store(true, Ordering::Relaxed);
-                beside.push(times?);
-                flood.join().expect("no panic")
-            })?;
-            // The broker reads the rest of the flood.
-            thread::sleep(Duration::from_secs(5));
-        }
-        let [alone, beside] = [alone, beside].map(|mut rounds| {
-            // The median round. A stall of the machine in another one would decide the percentile of all times.
-            [50, 99].map(|percent| {
-                let of_rounds = rounds.iter_mut().map(|times| percentile(times, percent));
-                percentile(&mut of_rounds.collect::<Vec<_>>(), 50)
-            })
-        });
-        let stored = broker.api("/api/queues/team/orders")?["message_bytes_stored"].as_u64();
-        let stored = stored.context("the queue has a size")? >> 20;
-        eprintln!(
-            "{limit} {value}: p50 and p99 alone {alone:?}, beside the flood {beside:?}; {stored} MiB stored"
-        );
-    }
-    Ok(())
 }
 
 /// Lets the dead letters of [`QUEUE`] go to the queue `dead`.

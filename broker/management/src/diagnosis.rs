@@ -389,7 +389,7 @@ impl QueueFacts {
         const RAISE_LIMIT: &str = "Consume faster, or raise the length limit. If an argument and a policy both set it, the smaller one applies.";
         match verdict {
             Verdict::UndeliverableDeadLetters => {
-                "If the virtual host is full or an alarm is on, fix that first. Otherwise bind a queue to the dead-letter exchange, or make room in its queues. A purge deletes the dead letters and all ready messages."
+                "If the virtual host is full or an alarm is on, fix that first. Otherwise bind a queue to the dead-letter exchange, or make room in its queues."
             }
             Verdict::Replaced => {
                 "If `warren move` was interrupted, run it again. If consumers keep requeueing the same messages, close their connections."

@@ -8,7 +8,7 @@ use super::dispatch::QueueContext;
 use super::feature_state::FeatureState;
 use super::settlement_log::{RefusedKey, SettlementLog};
 use super::store::{Amount, Body, Extra, State, Transition};
-use super::{DeadLetterReason, Overflow, Queue, QueueKind};
+use super::{DeadLetterReason, DeadLettering, Overflow, Queue, QueueKind};
 use crate::limits::REFUSED_DEAD_LETTERS;
 
 /// Default priority in quorum queues.
@@ -52,6 +52,10 @@ impl Queue {
         if let Some(stream) = &mut self.stream {
             stream.push(&arrival.body, &attributes, arrival.time_ms);
             return true;
+        }
+        if attributes.dead_letter && self.settings.dead_lettering != DeadLettering::None {
+            // Dead letters can arrive late, so a retry queue needs a full period to pass them on before it expires.
+            self.record_use(context.now_ms);
         }
         let logged = arrival.is_logged();
         let known = self.check_key(&attributes, &arrival);

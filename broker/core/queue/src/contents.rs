@@ -12,7 +12,7 @@
 
 use super::dispatch::QueueContext;
 use super::store::{Amount, State, Transition};
-use super::{DeadLettering, Overflow, Queue};
+use super::{Overflow, Queue};
 
 /// Message counts by state, or the corresponding sizes in bytes.
 ///
@@ -124,7 +124,8 @@ impl Queue {
         }
     }
 
-    /// Deletes the messages that no client holds, and returns their number.
+    /// Deletes the messages that no client holds, and returns their number. Pending dead letters stay, as in RabbitMQ,
+    /// because they belong to their target queues.
     pub(super) fn purge(&mut self, context: &mut QueueContext<'_>) -> u64 {
         if let Some(stream) = &mut self.stream {
             return stream.messages.purge(context.settlements);
@@ -133,12 +134,8 @@ impl Queue {
             features.delayed.clear();
         }
         self.end_lost_claimants(context);
-        let keeps_dead_letters = self.keeps_dead_letters_in_purge(context);
         let before = self.messages().total();
         self.purge_retry_delays(context);
-        if !keeps_dead_letters {
-            self.purge_dead_letters(context);
-        }
         self.store.purge(context.settlements);
         context.source.reads.has_skipped = true;
         before - self.messages().total()
@@ -151,38 +148,6 @@ impl Queue {
         features.retry_bytes = 0;
         for (_, position) in core::mem::take(&mut features.retry_delays).iter() {
             self.remove(position, State::RetryDelay, context);
-        }
-    }
-
-    /// Returns whether a purge spares pending dead letters. In RabbitMQ, at-most-once dead letters leave their queue
-    /// immediately, so a purge must not lose them. If they are stuck, however, a purge may be the only way to free
-    /// their space.
-    fn keeps_dead_letters_in_purge(&self, context: &QueueContext<'_>) -> bool {
-        let Some(features) = &self.features else {
-            return false;
-        };
-        self.settings.dead_lettering != DeadLettering::AtLeastOnce
-            && !features.dead_letters.are_undeliverable(context.now_ms)
-            && !self.are_dead_letters_stalled(context.now_ms)
-    }
-
-    fn purge_dead_letters(&mut self, context: &mut QueueContext<'_>) {
-        let Some(features) = &mut self.features else {
-            return;
-        };
-        if self.settings.dead_lettering == DeadLettering::AtMostOnce {
-            context
-                .out
-                .removed_dead_letters
-                .push((self.id, features.dead_letters.count()));
-        }
-        let (in_flight, waiting) = features.dead_letters.take_all(context.credit);
-        // The router will still settle these messages. The queue ignores those settlements.
-        for position in in_flight {
-            self.remove(position, State::Held, context);
-        }
-        for position in waiting {
-            self.remove(position, State::DeadLetter, context);
         }
     }
 

@@ -186,21 +186,6 @@ impl DeadLetterFifo {
         self.returned.release_spare();
     }
 
-    /// Removes all messages. Returns the positions of those in flight, and of the others.
-    pub(super) fn take_all(
-        &mut self,
-        credit: &mut DeadLetterCredit,
-    ) -> (
-        impl Iterator<Item = u64> + use<>,
-        impl Iterator<Item = u64> + use<>,
-    ) {
-        credit.release(self.credit_used());
-        let taken = core::mem::take(self);
-        let returned = taken.returned.into_iter().map(|retry| retry.dead_letter);
-        let others = returned.chain(taken.waiting.drain()).map(|it| it.position);
-        (taken.in_flight.into_keys(), others)
-    }
-
     #[cfg(test)]
     pub(super) fn capacity(&self) -> usize {
         self.waiting.capacity()

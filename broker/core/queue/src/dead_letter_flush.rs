@@ -90,7 +90,7 @@ impl Queue {
         let flushes = &mut features.flushes;
         let all_present = flushes.departed + dead_letters;
         flushes.pending.retain_mut(|flush| {
-            // Later dead letters can overtake a returned one, so wait for them too. A purge can leave fewer to wait for.
+            // Later dead letters can overtake a returned one, so wait for them too. A change of settings can leave fewer.
             if has_returned || flush.until > all_present {
                 flush.until = all_present;
             }
@@ -130,7 +130,7 @@ impl Queue {
     }
 
     /// Returns true if the dead letters have found no room for [`DEAD_LETTER_STALL_MILLIS`].
-    pub(super) fn are_dead_letters_stalled(&self, now_ms: u64) -> bool {
+    fn are_dead_letters_stalled(&self, now_ms: u64) -> bool {
         let Some(features) = &self.features else {
             return false;
         };

@@ -171,7 +171,7 @@ pub struct ShardOutput {
     pub deleted: Vec<(u64, Deleted)>,
     /// The [flushes](super::ShardInput::FlushDeadLetters) that have ended, by request.
     pub flushed: Vec<(u64, Flushed)>,
-    /// Number of pending at-most-once dead letters lost to a purge or deletion, by queue.
+    /// Number of pending at-most-once dead letters lost to a deletion, by queue.
     pub removed_dead_letters: Vec<(QueueId, u64)>,
     /// Number of [marks](super::ShardInput::Mark) whose earlier commands are committed.
     pub marks: usize,

@@ -214,6 +214,11 @@ pub enum ShardInput {
         /// If set, the message needs no acknowledgement.
         no_ack: bool,
     },
+    /// Gives an unused queue another full period before it expires.
+    RestartExpiry {
+        /// The queue.
+        queue: QueueId,
+    },
     /// Counts ready messages and consumers. The shard answers with [`Event::Counted`].
     Count {
         /// The queue.

@@ -70,11 +70,6 @@ impl WaitingDeadLetters {
         first
     }
 
-    /// Returns all entries in their order, and frees their memory meanwhile.
-    pub(super) fn drain(mut self) -> impl Iterator<Item = PendingDeadLetter> {
-        core::iter::from_fn(move || self.pop_front())
-    }
-
     #[cfg(test)]
     pub(super) fn capacity(&self) -> usize {
         self.front.capacity() + self.blocks.capacity() * BLOCK_LEN + self.back.capacity()
@@ -182,7 +177,7 @@ mod tests {
                 }
                 prop_assert_eq!(list.len(), model.len());
             }
-            prop_assert!(list.drain().eq(model));
+            prop_assert!(core::iter::from_fn(|| list.pop_front()).eq(model));
         }
     }
 

@@ -53,6 +53,12 @@ impl Topology {
         Ok(())
     }
 
+    /// Returns whether a virtual host has a subscription exchange, so that its queues can receive copies.
+    pub fn has_subscription(&self, vhost: &str) -> bool {
+        let mut exchanges = self.vhost(vhost).into_iter().flat_map(Vhost::exchanges);
+        exchanges.any(|exchange| string_argument(&exchange.arguments, SOURCE_VHOST).is_some())
+    }
+
     /// Returns the subscribers of an exchange of `vhost`, each with its subscription exchange.
     fn subscription_exchanges(&self, vhost: &Vhost, source: &Exchange) -> Vec<(&Vhost, &Exchange)> {
         let policy = vhost.policy_of_exchange(&source.record.name);

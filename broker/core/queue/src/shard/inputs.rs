@@ -65,7 +65,7 @@ impl Shard {
             | ShardInput::ResumeConsumer { .. }
             | ShardInput::ExtendClaimWindow { .. } => None,
             ShardInput::Mark | ShardInput::Sync { .. } => return !self.outbox.is_empty(),
-            ShardInput::ForgetPublishers { .. } => return false,
+            ShardInput::ForgetPublishers { .. } | ShardInput::RestartExpiry { .. } => return false,
             ShardInput::Create { queue, settings } => return self.reconfigure(*queue, settings),
         };
         let Some(queue) = queue.and_then(|id| self.queues.get(&id)) else {
@@ -193,6 +193,11 @@ impl Shard {
                 holder,
                 no_ack,
             } => self.get(queue, holder, no_ack, shard_context),
+            ShardInput::RestartExpiry { queue } => {
+                self.visit::<false, _>(queue, shard_context, |queue, context| {
+                    queue.record_use(context.now_ms);
+                });
+            }
             ShardInput::Count { queue, connection } => {
                 let counts = self.visit::<false, _>(queue, shard_context, |queue, context| {
                     queue.record_use(context.now_ms);

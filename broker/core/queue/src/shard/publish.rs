@@ -92,6 +92,12 @@ impl Shard {
                         || self.deleted_without_messages.contains(&id);
                     if must_refuse && !batch.is_copy(id) {
                         self.outcome.refused.push(next.index);
+                        if let Some(number) = next.publish.number() {
+                            // Otherwise a retry would be confirmed as a duplicate.
+                            let kind = BatchKind::for_queue(at.is_some(), false);
+                            self.settlements.refuse_number(kind, number);
+                            self.log_settled(id);
+                        }
                     }
                     continue;
                 };

@@ -98,32 +98,17 @@ fn delayed_messages_and_dead_letters_fill_a_queue_that_rejects_publishes() {
 }
 
 #[test]
-fn purge_leaves_only_unacknowledged_messages() {
+fn purge_leaves_only_unacknowledged_messages_and_dead_letters() {
     let mut world = with_each_state(careful());
-    assert_eq!(purge(&mut world), 3);
+    assert_eq!(purge(&mut world), 2);
     world.tick(NOW + RETRY_MILLIS);
     let queue = statistics(&mut world);
-    assert_eq!((queue.messages.total(), queue.bytes.total()), (1, 2));
-    assert_eq!(world.take_dead_letters(), []);
+    assert_eq!((queue.messages.total(), queue.bytes.total()), (2, 6));
+    assert_eq!(world.take_dead_letters().len(), 1);
     for mut world in world.after_restarts() {
         world.tick(NOW + RETRY_MILLIS);
-        assert_eq!(world.drain_bodies(), ["uu"]);
+        assert_eq!(world.drain_bodies(), ["uu", "dead"]);
     }
-}
-
-#[test]
-fn purged_dead_letters_that_the_router_has_do_not_return() {
-    let mut world = with_undeliverable_dead_letters(quorum(), 50);
-    world.tick(NOW + 10 + DEAD_LETTER_RETRY_MILLIS);
-    let in_flight = world.take_dead_letters();
-    assert_eq!(purge(&mut world), DEAD_LETTERS_IN_FLIGHT as u64 + 50);
-    for (.., position) in in_flight {
-        world.settle_by(ChannelKey::NODE, &[position], Settlement::Return);
-    }
-    assert_eq!(world.shard.totals().messages, Contents::default());
-    assert_eq!(world.shard.dead_letter_bytes(), 0);
-    assert_eq!(world.shard.next_deadline(), None);
-    assert_eq!(world.ready_after_restarts(), [0; 2]);
 }
 
 /// In RabbitMQ, these messages have left the queue.

@@ -289,9 +289,9 @@ fn purge_keeps_a_burst_of_dead_letters() {
 }
 
 #[test]
-fn purge_deletes_dead_letters_that_have_no_room() {
+fn purge_keeps_dead_letters_that_have_no_room() {
     let mut world = with_rejected_message(at_most_once());
     world.settle(&[0], Settlement::Return);
     world.handle(PURGE);
-    assert_eq!(world.shard.totals().messages.dead_letters, 0);
+    assert_eq!(world.shard.totals().messages.dead_letters, 1);
 }

@@ -141,6 +141,30 @@ fn unused_queue_is_reported_once_when_it_expires() {
 }
 
 #[test]
+fn dead_letter_restarts_the_expiry_time_of_a_retry_queue_only() {
+    for (dead_lettering, expires_at) in [
+        (DeadLettering::AtMostOnce, NOW + 1_600),
+        (DeadLettering::None, NOW + 1_000),
+    ] {
+        let mut world = logged_queue_with(QueueSettings {
+            expires: Some(1_000),
+            dead_lettering,
+            ..QueueSettings::default()
+        });
+        world.tick(NOW + 600);
+        let dead_letter = Attributes {
+            dead_letter: true,
+            ..Attributes::default()
+        };
+        world.publish_with(&[("a", dead_letter)]);
+        world.tick(expires_at - 1);
+        assert_eq!(world.unused, []);
+        world.tick(expires_at);
+        assert_eq!(world.unused, [QUEUE]);
+    }
+}
+
+#[test]
 fn change_of_another_setting_restarts_the_expiry_time() {
     let with_limit = |max_length| QueueSettings {
         logged: true,

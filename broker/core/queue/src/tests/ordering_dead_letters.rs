@@ -52,18 +52,6 @@ fn message_that_a_full_target_refuses_is_first_after_a_restart() {
 }
 
 #[test]
-fn purge_of_refused_dead_letters_frees_their_keys() {
-    let mut world = with_rejected(with_dead_letters(logged(), DeadLettering::AtMostOnce));
-    world.settle(&[0], Settlement::Return);
-    world.handle(ShardInput::Purge {
-        queue: QUEUE,
-        connection: ConnectionId(5),
-    });
-    publish_keyed(&mut world, &["a3"]);
-    assert_eq!(bodies(&mut world), ["a3"]);
-}
-
-#[test]
 fn removal_of_the_dead_letter_exchange_frees_the_keys() {
     let mut world = with_rejected(with_dead_letters(quorum(), DeadLettering::AtLeastOnce));
     world.settle(&[0], Settlement::Return);

@@ -60,6 +60,26 @@ fn repeated_publish_to_a_stream_is_stored_once() {
 }
 
 #[test]
+fn publish_that_missed_a_replaced_queue_is_rejected_again() {
+    let mut world = World::with(logged());
+    let conditions = DeleteConditions {
+        no_messages: true,
+        ..DeleteConditions::default()
+    };
+    world.handle(delete_queue(conditions, 1));
+    world.commit();
+    let publish_is_rejected = |world: &mut World| {
+        let batch = batch(&[QUEUE], &[("late", numbered(1))], true);
+        world.handle(ShardInput::Publish(batch));
+        world.commit();
+        assert_eq!(world.take_confirms(), [(true, 1, 1)]);
+    };
+    publish_is_rejected(&mut world);
+    publish_is_rejected(&mut world);
+    publish_is_rejected(&mut world.restarted());
+}
+
+#[test]
 fn rejected_publish_is_rejected_again_after_a_restart() {
     let keys = Deduplication {
         cache_size: 10,

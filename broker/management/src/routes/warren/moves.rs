@@ -83,8 +83,14 @@ async fn replace(request: ApiRequest) -> ApiResult {
         if !is_old("x-dead-letter-exchange") {
             check_dead_letter_policy(settings).map_err(ApiError::bad_request)?;
         }
-        check_replacement(settings, content, replacement.publishers_are_stopped)
-            .map_err(ApiError::bad_request)?;
+        let gets_copies = request.topology.has_subscription(&old.vhost);
+        check_replacement(
+            settings,
+            content,
+            gets_copies,
+            replacement.publishers_are_stopped,
+        )
+        .map_err(ApiError::bad_request)?;
     }
     let replaced = old.replaced_name();
     request.change(&old.vhost, action).await?;
@@ -129,6 +135,7 @@ fn check_dead_letter_policy([old, new]: [&QueueSettings; 2]) -> Result<(), &'sta
 fn check_replacement(
     [old, new]: [&QueueSettings; 2],
     content: &QueueStatistics,
+    gets_copies: bool,
     publishers_are_stopped: bool,
 ) -> Result<(), String> {
     if old.kind == QueueKind::Stream {
@@ -160,6 +167,8 @@ fn check_replacement(
         "the queue guarantees message order, but new messages would overtake the old ones"
     } else if messages > 0 && capacity.has(DropRule::DropHead) {
         "the queue drops messages at its length limit, so moving the old messages would push out new ones"
+    } else if gets_copies {
+        "the virtual host subscribes to another one, whose publishers aren't told if a copy misses the queue"
     } else {
         return Ok(());
     };

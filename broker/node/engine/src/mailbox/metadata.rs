@@ -20,6 +20,8 @@ pub(crate) enum Message {
     QueueUnused(QueueId),
     /// The dead letters that delayed the deletion of an unused auto-delete queue have been flushed.
     UnusedQueueFlushed(QueueId),
+    /// Like [`Self::UnusedQueueFlushed`], but the queue is durable and its dead letters have found no room.
+    UnusedQueueStalled(QueueId),
 }
 
 /// A request that has no answer yet.

@@ -119,7 +119,13 @@ impl DeferredRequests {
                 }
                 // The end of an exclusive or unused queue cannot be refused, so it waits as long as dead letters leave.
                 _ => {
-                    flush(&shards, &queues, None).await?;
+                    let unflushed = flush(&shards, &queues, None).await?;
+                    if let Message::UnusedQueueFlushed(id) = message
+                        && !unflushed.is_empty()
+                        && queues.iter().any(|queue| queue.is_logged())
+                    {
+                        message = Message::UnusedQueueStalled(id);
+                    }
                 }
             }
             Ok(Deferred {
@@ -164,7 +170,9 @@ impl DeferredRequests {
 /// Returns the subject that a message changes, and the source of its binding. Objects that do not exist have none.
 fn subjects(message: &Message, topology: &Topology) -> [Option<Subject>; 2] {
     let request = match message {
-        Message::QueueUnused(id) | Message::UnusedQueueFlushed(id) => {
+        Message::QueueUnused(id)
+        | Message::UnusedQueueFlushed(id)
+        | Message::UnusedQueueStalled(id) => {
             return [topology.queue_by_id(*id).map(subject_of_queue), None];
         }
         Message::Request(pending) => match &*pending.request {
@@ -202,7 +210,9 @@ fn subjects(message: &Message, topology: &Topology) -> [Option<Subject>; 2] {
 /// Returns the exchanges that a deferred message deletes, such as an auto-delete exchange with its last binding.
 fn deleted_exchanges(message: &Message, topology: &Topology) -> Vec<Subject> {
     let changes = match message {
-        Message::QueueUnused(id) | Message::UnusedQueueFlushed(id) => topology.prepare_removal(*id),
+        Message::QueueUnused(id)
+        | Message::UnusedQueueFlushed(id)
+        | Message::UnusedQueueStalled(id) => topology.prepare_removal(*id),
         Message::Request(pending) => match &*pending.request {
             MetadataRequest::Topology(request) => topology
                 .prepare(request)
@@ -246,7 +256,7 @@ fn releases_connection(request: &MetadataRequest) -> bool {
 pub(super) fn would_drop_dead_letters(queue: &QueueRecord) -> Exception {
     let text = format!(
         "the change would drop dead letters still waiting in queue '{}' in vhost '{}'; try again later. If their target is \
-         full, free up space there or purge this queue",
+         full, free up space there",
         queue.name, queue.vhost
     );
     Exception::channel(ReplyCode::PreconditionFailed, text)

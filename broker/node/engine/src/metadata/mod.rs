@@ -237,6 +237,13 @@ impl MetadataTask {
                 let is_flushed = self.closed_queues.contains(&queue);
                 self.delete_unused(queue, is_flushed, batch).await?;
             }
+            Some(Message::UnusedQueueStalled(id)) => {
+                self.closed_queues.remove(&id);
+                self.working.invalidate_routes();
+                if let Some(queue) = self.working.queue_by_id(id).cloned() {
+                    self.keep_unused(&queue).await?;
+                }
+            }
             None => {}
         }
         Ok(())
@@ -456,6 +463,15 @@ impl MetadataTask {
         let Some(queue) = self.working.queue_by_id(id).cloned() else {
             return Ok(());
         };
+        if !is_flushed && queue.is_logged() && self.working.settings(&queue).expires.is_some() {
+            // It may be a retry queue that other queues' dead letters have yet to pass through.
+            let sources = self
+                .sources_to_flush(&queue, DeleteConditions::default(), batch)
+                .await?;
+            if sources.iter().any(|source| source.id != id) {
+                return self.keep_unused(&queue).await;
+            }
+        }
         // The queue stays if a client has used it since, unless it has been closed for a flush.
         let conditions = DeleteConditions {
             still_unused: !is_flushed,
@@ -476,6 +492,17 @@ impl MetadataTask {
             Err(DeleteError::InUse | DeleteError::NotEmpty) => {}
         }
         Ok(())
+    }
+
+    /// Leaves an unused queue in place until it expires again, or until its next consumer has left.
+    async fn keep_unused(&mut self, queue: &QueueRecord) -> Result<(), Stopped> {
+        info!(
+            vhost = &*queue.vhost,
+            queue = &*queue.name,
+            "keeping an unused queue, because deleting it would drop dead letters"
+        );
+        let restart = ShardInput::RestartExpiry { queue: queue.id };
+        self.send(queue.shard, restart).await
     }
 
     /// Applies changes to the working copy. `asker`: `None` for changes by the node itself.

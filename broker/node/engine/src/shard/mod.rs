@@ -509,7 +509,7 @@ impl ShardTask {
                     vhost = &*queue.vhost,
                     queue = &*queue.name,
                     dead_letters,
-                    "purging or deleting the queue dropped dead letters that had not reached their target queues"
+                    "deleting the queue dropped dead letters that had not reached their target queues"
                 );
             }
         }

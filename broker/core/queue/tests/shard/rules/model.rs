@@ -84,8 +84,6 @@ pub(crate) struct Model {
     pub(crate) refusing: Vec<(u128, Option<u64>)>,
     /// Set if publishers wait for the commit of a rejection.
     pub(crate) awaits: bool,
-    /// Time at which the router last returned a dead letter.
-    pub(crate) returned_at: Option<u64>,
     /// Number of dead letters that were returned or had to wait.
     turns: u64,
     /// Messages of the current batch.
@@ -108,7 +106,6 @@ impl Model {
             failed: Vec::new(),
             refusing: Vec::new(),
             awaits: false,
-            returned_at: None,
             turns: 0,
             fresh: BTreeSet::new(),
             events: Vec::new(),
@@ -522,7 +519,6 @@ impl Model {
     pub(crate) fn settle_dead_letters(&mut self, at: usize, done: bool) {
         match self.messages[at].state {
             State::Leaving(reason) if !done => {
-                self.returned_at = Some(self.now);
                 self.turns += 1;
                 self.messages[at].state =
                     State::Retrying(self.now + DEAD_LETTER_RETRY_MILLIS, self.turns, reason);

@@ -566,25 +566,10 @@ impl World {
             output,
         );
         let model = self.models.get_mut(&queue).unwrap();
-        let is_recent = |at: u64| model.now < at + 2 * DEAD_LETTER_RETRY_MILLIS;
-        let has_dead_letters = model.messages.iter().any(|message| {
-            matches!(
-                message.state,
-                State::Leaving(_) | State::Retrying(..) | State::Waiting(..)
-            )
-        });
-        let purges_dead_letters = has_dead_letters && model.returned_at.is_some_and(is_recent)
-            || model.settings.dead_lettering == DeadLettering::AtLeastOnce;
-        let is_purged = |message: &Message| match message.state {
-            State::Ready | State::Returning(_) => true,
-            State::Leaving(_) | State::Retrying(..) | State::Waiting(..) => purges_dead_letters,
-            State::Held(_) => false,
-        };
+        let is_purged =
+            |message: &Message| matches!(message.state, State::Ready | State::Returning(_));
         while let Some(at) = model.messages.iter().position(is_purged) {
             model.remove(at);
-        }
-        if purges_dead_letters {
-            model.returned_at = None;
         }
         model.dispatch();
         format!("purge {queue}")
@@ -641,7 +626,6 @@ impl World {
             model.consumers.clear();
             (model.gone, model.failed) = Default::default();
             model.used();
-            model.returned_at = None;
         }
         self.answers.clear();
         self.awaited.clear();
