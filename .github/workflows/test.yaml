@@ -49,6 +49,15 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
       - run: make image-alpine
 
+  # Keeps Linux-only code out of the CLI.
+  macos:
+    runs-on: macos-26
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+      - run: cargo build --locked --package warren-cli
+      - run: tools/release/check-cli.sh target/aarch64-apple-darwin/debug/warren-cli
+
   # The path of a new user: the images from deploy/Dockerfile, and the demo on kind with default API server flags.
   kind:
     runs-on: ubuntu-24.04

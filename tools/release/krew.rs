@@ -9,15 +9,19 @@ use warren_images::Architecture;
 use warren_testkit::command::output_of;
 use warren_testkit::release::VERSION;
 
+use crate::names::{ARCHITECTURES, tarball};
+
 /// Writes `warren-krew-<version>.yaml`, which names the packed programs in `dist` with their checksums.
 pub(crate) fn write(repository: &str, dist: &Path) -> Result<()> {
     let mut manifest = header(repository);
-    for architecture in [Architecture::Amd64, Architecture::Arm64] {
-        let archive = format!("warren-{VERSION}-linux-{}.tar.gz", architecture.name());
-        if dist.join(&archive).exists() {
-            let sum = output_of(Command::new("sha256sum").arg(&archive).current_dir(dist))?;
-            let sum = sum.split(' ').next().unwrap_or_default();
-            manifest.push_str(&platform(repository, architecture, &archive, sum));
+    for os in ["linux", "darwin"] {
+        for architecture in ARCHITECTURES {
+            let archive = tarball(os, architecture);
+            if dist.join(&archive).exists() {
+                let sum = output_of(Command::new("sha256sum").arg(&archive).current_dir(dist))?;
+                let sum = sum.split(' ').next().unwrap_or_default();
+                manifest.push_str(&platform(repository, os, architecture, sum));
+            }
         }
     }
     let path = dist.join(format!("warren-krew-{VERSION}.yaml"));
@@ -42,10 +46,11 @@ spec:
     )
 }
 
-fn platform(repository: &str, architecture: Architecture, archive: &str, sum: &str) -> String {
+fn platform(repository: &str, os: &str, architecture: Architecture, sum: &str) -> String {
+    let archive = tarball(os, architecture);
     format!(
         "  - selector:
-      matchLabels: {{os: linux, arch: {}}}
+      matchLabels: {{os: {os}, arch: {}}}
     uri: https://github.com/{repository}/releases/download/v{VERSION}/{archive}
     sha256: {sum}
     bin: warren
@@ -61,7 +66,7 @@ mod tests {
     #[test]
     fn manifest_names_the_packed_programs() {
         let dist = tempfile::tempdir().expect("created");
-        let archive = format!("warren-{VERSION}-linux-arm64.tar.gz");
+        let archive = format!("warren-{VERSION}-darwin-arm64.tar.gz");
         fs::write(dist.path().join(&archive), "").expect("written");
         write("rabbits/warren", dist.path()).expect("written");
         let path = dist.path().join(format!("warren-krew-{VERSION}.yaml"));
@@ -73,6 +78,7 @@ mod tests {
             manifest.contains(&uri) && manifest.contains(sum),
             "{manifest}"
         );
+        assert!(manifest.contains("{os: darwin, arch: arm64}"), "{manifest}");
         assert!(!manifest.contains("arch: amd64"), "its archive is missing");
     }
 }

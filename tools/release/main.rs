@@ -1,9 +1,11 @@
-//! `release`: builds all files that a release publishes, and their checksums.
+//! `release`: builds all files that a release publishes, and their checksums. `check.sh` then runs them, and `publish.sh`
+//! pushes the images and the chart.
 //!
 //! | file | content |
 //! | --- | --- |
 //! | `warren-<version>-linux-<architecture>.tar.gz` | the static programs |
-//! | `image-<part>-<version>-linux-<architecture>.tar` | a container image for `docker load` |
+//! | `warren-<version>-darwin-<architecture>.tar.gz` | the CLI for macOS |
+//! | `image-<part>-<tag>-linux-<architecture>.tar` | a container image for `docker load` |
 //! | `warren-<version>.tgz` | the Helm chart |
 //! | `warren-install-<version>.yaml` | the chart with its default values, for `kubectl apply` |
 //! | `warren-crds-<version>.yaml` | the CustomResourceDefinitions |
@@ -15,10 +17,11 @@
 //!
 //! | modules | contain |
 //! | --- | --- |
-//! | `programs`, `chart`, `krew`, `sbom` | one kind of file each |
-//! | `names` | the names of images and of the repository |
+//! | `images`, `programs`, `chart`, `krew`, `sbom` | one kind of file each |
+//! | `names` | the names of images, tarballs and the repository |
 
 mod chart;
+mod images;
 mod krew;
 mod names;
 mod programs;
@@ -31,10 +34,10 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
-use names::{PARTS, repository};
-use warren_images::Architecture;
+use images::Builds;
+use names::{ARCHITECTURES, repository};
 use warren_testkit::command::output_of;
-use warren_testkit::release::{BuiltImage, VERSION, target_directory, workspace};
+use warren_testkit::release::{VERSION, target_directory, workspace};
 
 /// Build all files of a release into target/distrib.
 #[derive(Parser)]
@@ -45,10 +48,21 @@ struct Arguments {
     /// The git tag of the release. It must be `v` and the version in Cargo.toml.
     #[arg(long)]
     tag: Option<String>,
+    /// Directory with amd64/warren-cli and arm64/warren-cli, built on macOS. Without it, the release has no CLI for macOS.
+    #[arg(long)]
+    macos: Option<PathBuf>,
+    /// Additional flags for `docker build`.
+    #[arg(last = true)]
+    build_flags: Vec<String>,
 }
 
 fn main() -> Result<()> {
-    let Arguments { images, tag } = Arguments::parse();
+    let Arguments {
+        images,
+        tag,
+        macos,
+        build_flags,
+    } = Arguments::parse();
     if let Some(tag) = tag {
         ensure!(
             tag == format!("v{VERSION}"),
@@ -56,12 +70,21 @@ fn main() -> Result<()> {
         );
     }
     let dist = empty_directory()?;
-    for architecture in [Architecture::Amd64, Architecture::Arm64] {
-        if let Some(reason) = programs::missing(architecture)? {
-            eprintln!("linux/{} is left out: {reason}", architecture.name());
-            continue;
+    for architecture in ARCHITECTURES {
+        match &macos {
+            Some(macos) => programs::pack_macos(macos, architecture, &dist)?,
+            None => eprintln!(
+                "darwin/{} is left out: --macos is not set",
+                architecture.name()
+            ),
         }
-        build(architecture, &images, &dist)?;
+        let builds = Builds {
+            architecture,
+            images: &images,
+            flags: &build_flags,
+        };
+        builds.save_images(&dist)?;
+        programs::pack_linux(&builds, &dist)?;
     }
     chart::package(&images, &dist)?;
     chart::write_install_manifest(&dist)?;
@@ -80,17 +103,6 @@ fn empty_directory() -> Result<PathBuf> {
     }
     fs::create_dir_all(&dist).with_context(|| format!("create {}", dist.display()))?;
     Ok(dist)
-}
-
-fn build(architecture: Architecture, images: &str, dist: &Path) -> Result<()> {
-    let directory = programs::compile(architecture)?;
-    let platform = format!("{VERSION}-linux-{}", architecture.name());
-    programs::pack(&directory, &dist.join(format!("warren-{platform}.tar.gz")))?;
-    for part in PARTS {
-        let archive = dist.join(format!("image-{part}-{platform}.tar"));
-        BuiltImage::write(images, part, architecture, &directory, archive)?;
-    }
-    Ok(())
 }
 
 /// Joins all files of `crds/` into one that `kubectl apply` takes.

@@ -5,7 +5,7 @@
 //! returns a [`CommandError`](error::CommandError), which carries a hint for the user and the exit code.
 //!
 //! This crate must not depend on the server crates. Commands that open the message log or start a node live in
-//! `broker/src/commands` instead.
+//! `broker/src/commands` instead. It must also compile for macOS, where `src/bin/warren-cli.rs` is released as `warren`.
 //!
 //! # Modules
 //!

@@ -1,4 +1,4 @@
-//! `warren backup`: list, verify and restore a backup, and switch over to a standby.
+//! `warren backup`: list, verify and restore a backup. `warren_cli` has the subcommands that talk to a running node.
 
 use std::path::PathBuf;
 
@@ -7,11 +7,8 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
 use warren_backup::Location;
-use warren_cli::commands::backup::{
-    Demote, ERRORS, QueueRestore, full_backup, print, start_shovels, status,
-};
+use warren_cli::commands::backup::{ERRORS, RemoteBackupCommand, print};
 use warren_cli::error::{CommandError, with_causes};
-use warren_cli::management_client::ManagementClient;
 use warren_cli::output::OutputFlags;
 use warren_cli::progress::Progress;
 use warren_config::parse_time;
@@ -28,13 +25,8 @@ Examples:
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BackupCommand {
-    /// Show the state of a running node's backup. Exits with 1 if the backup is failing.
-    Status {
-        #[command(flatten)]
-        output: OutputFlags,
-        #[command(flatten)]
-        client: ManagementClient,
-    },
+    #[command(flatten)]
+    Remote(RemoteBackupCommand),
     /// Show the earliest and latest recovery points, and any gaps between them. Downloads no messages.
     List(Source),
     /// Download a backup or one recovery point, verify its checksums, and count its queues and messages. Needs no disk space.
@@ -50,29 +42,6 @@ pub(super) enum BackupCommand {
         #[arg(long)]
         accept_loss: bool,
     },
-    /// Restore one queue's messages into a running broker, recreating the queue if it was deleted.
-    RestoreQueue {
-        /// Name of the queue.
-        queue: String,
-        /// Virtual host of the queue.
-        #[arg(long, value_name = "NAME", default_value = "/")]
-        vhost: String,
-        #[command(flatten)]
-        restore: QueueRestore,
-    },
-    /// Restore all queues of a virtual host into a running broker, recreating it if it was deleted.
-    RestoreVhost {
-        /// Name of the virtual host.
-        vhost: String,
-        #[command(flatten)]
-        restore: QueueRestore,
-    },
-    /// Take a new full backup and wait for it. Later recovery points won't depend on any earlier object.
-    FullBackup(ManagementClient),
-    /// Start the shovels and migration of a restored broker. Do this once the original broker has stopped for good.
-    StartShovels(ManagementClient),
-    /// Begin a switchover: refuse all clients, complete the backup, and print the token that promotes the standby.
-    Demote(Demote),
 }
 
 #[derive(Debug, Args)]
@@ -98,7 +67,7 @@ pub(super) struct Moment {
 impl BackupCommand {
     pub(super) fn run(&self) -> anyhow::Result<()> {
         match self {
-            Self::Status { output, client } => status(output, client),
+            Self::Remote(command) => command.run(),
             Self::List(source) => source.run("listed", warren_backup::list(&source.location())),
             Self::Verify(Moment { source, time }) => {
                 source.run("verified", warren_backup::verify(&source.location(), *time))
@@ -113,15 +82,6 @@ impl BackupCommand {
                     warren_backup::restore(&location, moment.time, *accept_loss, data_dir);
                 moment.source.run("restored", restore)
             }
-            Self::RestoreQueue {
-                queue,
-                vhost,
-                restore,
-            } => restore.run(vhost, Some(queue)),
-            Self::RestoreVhost { vhost, restore } => restore.run(vhost, None),
-            Self::FullBackup(client) => full_backup(client),
-            Self::StartShovels(client) => start_shovels(client),
-            Self::Demote(demote) => demote.run(),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Container images, written without a container engine.
+//! Container images, written without a container engine, for the tests and the demo. Releases use `deploy/Dockerfile` instead.
 //!
 //! An archive is both an OCI image layout (`oci-layout`, `index.json`, `blobs/`) and an archive of
 //! `docker save` (`manifest.json`). `ctr images import`, `docker load` and `kind load

@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
 use warren_contract::backup::{
@@ -26,6 +26,66 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long to keep polling a node that has become unresponsive during a restore.
 const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The subcommands of `warren backup` that only need the management API.
+#[derive(Debug, Subcommand)]
+pub enum RemoteBackupCommand {
+    /// Show the state of a running node's backup. Exits with 1 if the backup is failing.
+    Status {
+        /// The output format.
+        #[command(flatten)]
+        output: OutputFlags,
+        /// The node to ask.
+        #[command(flatten)]
+        client: ManagementClient,
+    },
+    /// Restore one queue's messages into a running broker, recreating the queue if it was deleted.
+    RestoreQueue {
+        /// Name of the queue.
+        queue: String,
+        /// Virtual host of the queue.
+        #[arg(long, value_name = "NAME", default_value = "/")]
+        vhost: String,
+        /// What to restore, and how.
+        #[command(flatten)]
+        restore: QueueRestore,
+    },
+    /// Restore all queues of a virtual host into a running broker, recreating it if it was deleted.
+    RestoreVhost {
+        /// Name of the virtual host.
+        vhost: String,
+        /// What to restore, and how.
+        #[command(flatten)]
+        restore: QueueRestore,
+    },
+    /// Take a new full backup and wait for it. Later recovery points won't depend on any earlier object.
+    FullBackup(ManagementClient),
+    /// Start the shovels and migration of a restored broker. Do this once the original broker has stopped for good.
+    StartShovels(ManagementClient),
+    /// Begin a switchover: refuse all clients, complete the backup, and print the token that promotes the standby.
+    Demote(Demote),
+}
+
+impl RemoteBackupCommand {
+    /// Runs the command and prints its result.
+    ///
+    /// # Errors
+    /// If the command fails. Downcast to [`CommandError`] for the exit code.
+    pub fn run(&self) -> anyhow::Result<()> {
+        match self {
+            Self::Status { output, client } => status(output, client),
+            Self::RestoreQueue {
+                queue,
+                vhost,
+                restore,
+            } => restore.run(vhost, Some(queue)),
+            Self::RestoreVhost { vhost, restore } => restore.run(vhost, None),
+            Self::FullBackup(client) => full_backup(client),
+            Self::StartShovels(client) => start_shovels(client),
+            Self::Demote(demote) => demote.run(),
+        }
+    }
+}
 
 /// The flags of `backup demote`.
 #[derive(Debug, Args)]
@@ -70,7 +130,7 @@ pub struct QueueRestore {
 
 impl QueueRestore {
     /// Restores a queue, or all queues of a virtual host, and prints the message counts.
-    pub fn run(&self, vhost: &str, queue: Option<&str>) -> anyhow::Result<()> {
+    fn run(&self, vhost: &str, queue: Option<&str>) -> anyhow::Result<()> {
         let purpose = "the restore failed";
         let body = json!(Selection {
             vhost: vhost.to_owned(),
@@ -165,7 +225,7 @@ impl QueueRestore {
 }
 
 /// Has a node upload its whole log again, and waits until that is done.
-pub fn full_backup(client: &ManagementClient) -> anyhow::Result<()> {
+fn full_backup(client: &ManagementClient) -> anyhow::Result<()> {
     let purpose = "the full backup failed";
     let requested: FullBackupRequested = client.fetch(&Call {
         tags: ADMINISTRATOR,
@@ -207,7 +267,7 @@ fn check_records(backup: &BackupStatus, purpose: &str) -> Result<(), CommandErro
 }
 
 /// Prints the state of a node's backup.
-pub fn status(output: &OutputFlags, client: &ManagementClient) -> anyhow::Result<()> {
+fn status(output: &OutputFlags, client: &ManagementClient) -> anyhow::Result<()> {
     let purpose = "cannot read the backup status";
     let answer = overview(client, purpose)?;
     if answer.demoted {
@@ -275,7 +335,7 @@ fn problem(client: &ManagementClient, kinds: &[&str]) -> Result<Option<String>, 
 }
 
 /// Starts the shovels and the migration of a restored node.
-pub fn start_shovels(client: &ManagementClient) -> anyhow::Result<()> {
+fn start_shovels(client: &ManagementClient) -> anyhow::Result<()> {
     let path = format!("/api/global-parameters/{SHOVELS_STOPPED}");
     let call = Call {
         method: Method::DELETE,
@@ -290,7 +350,7 @@ pub fn start_shovels(client: &ManagementClient) -> anyhow::Result<()> {
 
 impl Demote {
     /// Begins or ends the demotion.
-    pub fn run(&self) -> anyhow::Result<()> {
+    fn run(&self) -> anyhow::Result<()> {
         let purpose = "cannot change the demotion";
         if !self.end {
             self.check_backup(purpose)?;

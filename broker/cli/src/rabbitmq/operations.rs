@@ -3,9 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::process::Pid;
 use serde_json::json;
 use warren_config::{ConfigError, FILE_VARIABLE, Settings, Sources};
 use warren_contract::node;
@@ -172,7 +171,11 @@ fn stop(node: &Node) -> Result<(), CommandError> {
 }
 
 /// Sends SIGTERM to a process, and returns whether it exited in time.
+#[cfg(target_os = "linux")]
 fn terminate(process: Pid, seconds: u64) -> Result<bool, Errno> {
+    use rustix::event::{PollFd, PollFlags, Timespec, poll};
+    use rustix::process::{PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+
     let process = pidfd_open(process, PidfdFlags::empty())?;
     pidfd_send_signal(&process, Signal::TERM)?;
     let timeout = Timespec {
@@ -181,4 +184,10 @@ fn terminate(process: Pid, seconds: u64) -> Result<bool, Errno> {
     };
     let mut end = [PollFd::new(&process, PollFlags::IN)];
     Ok(poll(&mut end, Some(&timeout))? > 0)
+}
+
+/// Brokers run only on Linux, so there is no process to stop here.
+#[cfg(not(target_os = "linux"))]
+fn terminate(_process: Pid, _seconds: u64) -> Result<bool, Errno> {
+    Err(Errno::NOTSUP)
 }
