@@ -1666,6 +1666,16 @@ spec:
                         minimum: 4096.0
                         nullable: true
                         type: integer
+                      quarantine:
+                        description: |-
+                          Records to give up because the brokers can't replay them, such as `3:1234:9f3a01c2`. This removes
+                          their messages from the queues, so set it only when a broker's error message tells you to.
+                        items:
+                          maxLength: 48
+                          pattern: ^[0-9]{1,19}:[0-9]{1,19}:[0-9a-f]{8}$
+                          type: string
+                        maxItems: 100
+                        type: array
                       segmentBytes:
                         description: |-
                           Segment size in bytes, a multiple of 4096. Default: 1/64 of the volume, between 1 and 64

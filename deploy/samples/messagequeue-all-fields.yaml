@@ -66,7 +66,7 @@ spec:
       {topologyBytes: 134217728, userConnections: 1000, userChannels: 10000, vhostConnections: 5000, userBytesPerSecond: 104857600,
        users: 1000, permissions: 2000, vhosts: 100, vhostQueues: 10000, vhostExchanges: 1000, vhostBindings: 100000,
        vhostPolicies: 100, exchangeBindings: 10000}
-    log: {segmentBytes: 67108864, checkpointBytes: 67108864}
+    log: {segmentBytes: 67108864, checkpointBytes: 67108864, quarantine: ["3:1234:9f3a01c2"]}
     logging: {filter: "info,warren=debug", format: JSON}
     management: {requestsPerSecond: 500, pathPrefix: /rabbitmq, corsOrigins: ["https://admin.example.com"]}
     memory: {highWatermark: 0.5}

@@ -8,6 +8,7 @@ mod lost_followers;
 mod lost_packets;
 mod old_volumes;
 mod ordering;
+mod quarantine;
 mod readiness;
 mod recovery;
 mod selected_messages;

@@ -97,7 +97,7 @@ pub(crate) fn replay(found: Recovered, shards: &mut Shards) {
             for (id, (_, shard)) in shards {
                 // Compacted messages are still at their old place.
                 if tag.is_none_or(|tag| tag.kind == Kind::Entry && tag.shard == *id) {
-                    shard.salvage(location(position).stamped(stamp), &payload, 0);
+                    shard.salvage(location(position).stamped(stamp), &payload);
                 }
             }
         }

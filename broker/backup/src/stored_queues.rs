@@ -8,8 +8,9 @@ use anyhow::{Context, anyhow, ensure};
 use tokio::time::timeout;
 use warren_budget::Class;
 use warren_config::LimitsConfig;
-use warren_engine::node_log::log::{LogReplay, replay_files};
+use warren_engine::node_log::log::replay_files;
 use warren_engine::node_log::recovery::RecoveredState;
+use warren_engine::node_log::replay::LogReplay;
 use warren_model::command::Message;
 use warren_model::{Location as LogLocation, Place, ShardId};
 use warren_platform::wall_clock::wall_clock_ms;
@@ -186,6 +187,10 @@ impl PartialReplay<'_> {
 }
 
 impl LogReplay for PartialReplay<'_> {
+    fn reset(&mut self) {
+        self.state.reset();
+    }
+
     fn snapshot(&mut self, shard: ShardId, bytes: &[u8]) -> anyhow::Result<()> {
         if !self.is_wanted(shard) {
             return Ok(());
@@ -207,6 +212,10 @@ impl LogReplay for PartialReplay<'_> {
 
     fn corrupt(&mut self, shard: Option<ShardId>, at: Place, bytes: &[u8]) {
         self.state.corrupt(shard, at, bytes);
+    }
+
+    fn quarantined(&mut self, shard: ShardId, at: Place, bytes: &[u8]) {
+        self.state.quarantined(shard, at, bytes);
     }
 }
 

@@ -40,6 +40,6 @@ pub use sections::{
     DefaultUserConfig, DefaultVariables, FirstUser, IfExists, IssuerConfig, KubernetesConfig,
     LimitsConfig, ListenersConfig, LogConfig, LoggingConfig, ManagementConfig, MemoryConfig,
     MemoryWatermark, MetricsConfig, Network, PasswordMechanism, Provider, RabbitMqCompatibility,
-    RestoreConfig, RightsFrom, ShutdownConfig, SignatureAlgorithm, StoredUser, TelemetryConfig,
-    TlsConfig, TlsVersion, TracesConfig, WATERMARK_MAX, parse_time,
+    RecordName, RestoreConfig, RightsFrom, ShutdownConfig, SignatureAlgorithm, StoredUser,
+    TelemetryConfig, TlsConfig, TlsVersion, TracesConfig, WATERMARK_MAX, parse_time,
 };

@@ -1,12 +1,11 @@
 //! Exports messages from [quarantined](warren_storage::quarantine) log records.
 
-use std::ops::Range;
-
-use bytes::Bytes;
 use serde_json::Value;
 use warren_engine::node_log::log::location;
-use warren_model::command::{Command, EntryError, EntryHeader, decode_command, decode_compaction};
-use warren_model::{Message, Place, ShardId};
+use warren_model::command::{
+    Command, EntryError, EntryHeader, decode_command, decode_compaction, intact_publishes,
+};
+use warren_model::{Message, ShardId};
 use warren_storage::{Files, Kind, OpenError, Recovered, Tag, read_quarantined};
 use warren_transfer::message;
 
@@ -24,60 +23,54 @@ pub fn export_quarantined(
 ) -> Result<u64, OpenError> {
     let mut unreadable = 0;
     read_quarantined(files, name, |found| {
-        let Recovered::Record {
-            tag,
-            position,
-            stamp,
-            payload,
-            ..
-        } = found
-        else {
-            unreadable += 1;
-            return;
+        let (place, payload) = match found {
+            Recovered::Record {
+                tag,
+                position,
+                stamp,
+                payload,
+                ..
+            } => {
+                unreadable += u64::from(check_format(tag, &payload).is_err());
+                (location(position).stamped(stamp), payload)
+            }
+            Recovered::Corrupt {
+                position,
+                stamp,
+                payload,
+                ..
+            } => {
+                unreadable += 1;
+                (location(position).stamped(stamp), payload)
+            }
+            Recovered::Snapshot(_) => return,
         };
-        match messages(tag, location(position).stamped(stamp), &payload) {
-            Ok(messages) => messages.iter().map(to_json).for_each(&mut visit),
-            Err(_) => unreadable += 1,
+        // Search by checksum, which also finds the intact messages of an unreadable record.
+        for (publish, at) in intact_publishes(place, &payload) {
+            let start = (at.offset - place.at.offset) as usize;
+            let command = payload.slice(start..start + publish.len());
+            if publish.link().is_none()
+                && let Ok(message) = Message::from_log(&command, at.stamped(place.stamp))
+            {
+                visit(to_json(&message));
+            }
         }
     })?;
     Ok(unreadable)
 }
 
-/// Returns the messages in the payload of the record at `place`.
-fn messages(tag: Tag, place: Place, payload: &Bytes) -> Result<Vec<Message>, EntryError> {
-    let mut messages = Vec::new();
-    for range in publish_commands(tag, payload)? {
-        let command_at = place
-            .at
-            .part(range.start as u32, range.len() as u32)
-            .ok_or(EntryError::Truncated)?;
-        messages.push(Message::from_log(
-            &payload.slice(range),
-            command_at.stamped(place.stamp),
-        )?);
-    }
-    Ok(messages)
-}
-
-/// Returns the ranges of the publish commands in the payload of a record.
-fn publish_commands(tag: Tag, payload: &[u8]) -> Result<Vec<Range<usize>>, EntryError> {
-    let mut ranges = Vec::new();
+/// Checks that a record with messages can be decoded completely.
+fn check_format(tag: Tag, mut payload: &[u8]) -> Result<(), EntryError> {
     if tag.kind == Kind::Compaction {
-        decode_compaction(payload, |_, range| ranges.push(range))?;
-        // A message is referenced once per queue it was routed to.
-        ranges.dedup();
+        decode_compaction(payload, |_, _| {})?;
     } else if tag.kind == Kind::Entry && tag.shard != ShardId::METADATA.0 {
-        let mut rest = payload;
-        for _ in 0..EntryHeader::decode(&mut rest)?.commands {
-            let start = payload.len() - rest.len();
-            if let Command::Publish(publish) = decode_command(&mut rest)?
-                && publish.link().is_none()
-            {
-                ranges.push(start..start + publish.len());
+        for _ in 0..EntryHeader::decode(&mut payload)?.commands {
+            if let Command::Publish(publish) = decode_command(&mut payload)? {
+                publish.check_exchange()?;
             }
         }
     }
-    Ok(ranges)
+    Ok(())
 }
 
 fn to_json(message: &Message) -> Value {

@@ -40,7 +40,7 @@ pub(super) enum LogCommand {
     /// Show where the message log ends and list any corruption. Exits with 1 if there is some.
     #[command(after_help = EXAMPLES)]
     Inspect(Inspect),
-    /// Print the messages in a cluster node's quarantined records, as JSON lines.
+    /// Print the messages in a node's quarantined records, as JSON lines.
     #[command(after_help = EXPORT_EXAMPLES)]
     Export(Export),
 }
@@ -97,7 +97,7 @@ impl Export {
             return Ok(());
         }
         let why = format!("{skipped} records are corrupt or in an unsupported format");
-        let hint = "the output contains the messages of all other records";
+        let hint = "the output contains every message that could still be read";
         Err(CommandError::new("some messages are unreadable", 1, why, hint).into())
     }
 }

@@ -1,12 +1,12 @@
-//! Quarantines records that a node must remove from its log, but that may be the last copy of
-//! confirmed messages.
+//! Quarantines records that a node must remove from its log or can't replay, but that may be the
+//! last copy of confirmed messages.
 //!
 //! The files stay in the log directory until an administrator deletes them. Recovery and retention
 //! ignore them.
 //!
 //! | files | content |
 //! | --- | --- |
-//! | `quarantined-<first index>-<last index>-term-<last term>.wal-<seq>` | a truncated log tail, at its original offsets in shortened segments |
+//! | `quarantined-<first index>-<last index>-term-<last term>.wal-<seq>` | a truncated log tail or a single record, at the original offsets in shortened segments |
 //! | `quarantined-log-<number>.<file>` | a whole log |
 //!
 //! The part before the dot is the *name* of the quarantined set.
@@ -44,8 +44,20 @@ impl<D: Disk> Log<D> {
     /// # Errors
     /// After [`LogError::NoSpace`] the log is unchanged, and the caller may retry.
     pub fn quarantine(&mut self, after: RecordId) -> Result<String, LogError> {
+        self.quarantine_range(after, self.last())
+    }
+
+    /// Like [`Self::quarantine`], for a single record that stays in the log.
+    ///
+    /// # Errors
+    /// After [`LogError::NoSpace`] the log is unchanged, and the caller may retry.
+    pub fn quarantine_record(&mut self, id: RecordId) -> Result<String, LogError> {
+        let index = id.index.saturating_sub(1);
+        self.quarantine_range(RecordId { index, ..id }, id)
+    }
+
+    fn quarantine_range(&mut self, after: RecordId, last: RecordId) -> Result<String, LogError> {
         self.sync()?;
-        let last = self.last();
         let first = after.index + 1;
         let name = format!("{PREFIX}{first}-{}-term-{}", last.index, last.term);
         let directory = self.directory();
@@ -57,13 +69,13 @@ impl<D: Disk> Log<D> {
         for segment in directory.segments().iter().rev() {
             let target = format!("{name}.{}", file_name(segment.seq));
             // Files are renamed into place only when complete, so a retry can skip existing ones.
-            if !existing.contains(&target) {
+            if segment.previous.index < last.index && !existing.contains(&target) {
                 let used = if segment.seq == end.segment {
                     end.offset
                 } else {
                     segment.len
                 };
-                copy_records(directory, segment, used, after, &target)?;
+                copy_records(directory, segment, used, after, last.index, &target)?;
             }
             if segment.previous.index <= after.index {
                 break;
@@ -74,18 +86,19 @@ impl<D: Disk> Log<D> {
     }
 }
 
-/// Copies the records following `after` in the first `used` bytes of a segment to the file
-/// `target`.
+/// Copies the records following `after`, up to index `until`, in the first `used` bytes of a
+/// segment to the file `target`.
 fn copy_records<D: Disk>(
     directory: &Directory<D>,
     segment: &Segment<D::File>,
     used: u32,
     after: RecordId,
+    until: u64,
     target: &str,
 ) -> Result<(), LogError> {
     let mut segment_reader = SegmentReader::new(&directory.disk, segment);
     let mut records = record_headers(&mut segment_reader, used).map_err(read_error)?;
-    records.retain(|(_, record)| record.id.index > after.index);
+    records.retain(|(_, record)| (after.index + 1..=until).contains(&record.id.index));
     let (Some((start, _)), Some((last_offset, last))) = (records.first(), records.last()) else {
         return Ok(());
     };

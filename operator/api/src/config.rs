@@ -221,6 +221,18 @@ pub struct LogConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 4_096, max = 1_000_000_000_000_i64))]
     pub checkpoint_bytes: Option<i64>,
+
+    /// Records to give up because the brokers can't replay them, such as `3:1234:9f3a01c2`. This removes
+    /// their messages from the queues, so set it only when a broker's error message tells you to.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = 100),
+        inner(
+            length(max = 48),
+            regex(pattern = "^[0-9]{1,19}:[0-9]{1,19}:[0-9a-f]{8}$")
+        )
+    )]
+    pub quarantine: Vec<String>,
 }
 
 /// Log level and format.

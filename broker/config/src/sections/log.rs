@@ -1,5 +1,7 @@
 //! `[log]`: the layout of the message log.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 use crate::error::InvalidSettings;
@@ -18,6 +20,53 @@ pub struct LogConfig {
     /// Rate of the background scrub, which finds corrupt messages before consumers need them, in bytes per second. 0
     /// disables it. Default: 1 MiB.
     pub check_bytes_per_second: u64,
+    /// Records to give up because the broker can't replay them. Their messages are removed from the queues, and saved in a file.
+    pub quarantine: Vec<RecordName>,
+}
+
+/// Identifies a record of the message log. It is written as `<term>:<index>:<checksum>`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct RecordName {
+    /// Term of the leader that wrote the record.
+    pub term: u64,
+    /// Position in the log.
+    pub index: u64,
+    /// CRC-32C of the payload, written in hexadecimal. It keeps a typo, or a setting left over from another cluster, from
+    /// matching a healthy record.
+    pub checksum: u32,
+}
+
+impl fmt::Display for RecordName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}:{:08x}", self.term, self.index, self.checksum)
+    }
+}
+
+impl From<RecordName> for String {
+    fn from(name: RecordName) -> Self {
+        name.to_string()
+    }
+}
+
+impl TryFrom<String> for RecordName {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        if let [term, index, checksum] = text.split(':').collect::<Vec<_>>()[..]
+            && let (Ok(term), Ok(index)) = (term.parse(), index.parse())
+            && let Ok(checksum) = u32::from_str_radix(checksum, 16)
+        {
+            return Ok(Self {
+                term,
+                index,
+                checksum,
+            });
+        }
+        Err(format!(
+            "{text:?} is not a record; copy one such as \"3:1234:9f3a01c2\" from the broker's error message"
+        ))
+    }
 }
 
 impl Default for LogConfig {
@@ -26,6 +75,7 @@ impl Default for LogConfig {
             segment_bytes: None,
             checkpoint_bytes: None,
             check_bytes_per_second: 1 << 20,
+            quarantine: Vec::new(),
         }
     }
 }

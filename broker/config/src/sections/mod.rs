@@ -49,7 +49,7 @@ pub use default_variables::{DefaultCredentials, DefaultVariables, FirstUser, Sto
 pub use limits::LimitsConfig;
 pub(crate) use listeners::CLOSED;
 pub use listeners::ListenersConfig;
-pub use log::LogConfig;
+pub use log::{LogConfig, RecordName};
 pub use logging::LoggingConfig;
 pub use management::ManagementConfig;
 pub use memory::{MemoryConfig, MemoryWatermark, WATERMARK_MAX};

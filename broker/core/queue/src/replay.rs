@@ -7,7 +7,7 @@ use warren_model::command::{
     self, ClaimantChange, Command, EntryError, EntryHeader, FailedRange, Moves, Publish,
     SequenceRange,
 };
-use warren_model::{Location, Place};
+use warren_model::{Location, Place, QueueId};
 
 use super::admission::Arrival;
 use super::claim_window::ClaimWindow;
@@ -118,11 +118,33 @@ impl Shard {
         }
     }
 
+    /// Replays a compaction record.
+    pub fn replay_compaction(&mut self, at: Location, moves: &Moves) {
+        // After a lost entry, a sequence number can belong to another message. The old locations are still valid, because
+        // segments are only deleted after a checkpoint.
+        if !self.has_lost_entries {
+            self.move_messages(at, moves);
+        }
+    }
+
+    /// Makes a logged queue exist with these settings. Call this during a replay if the entry that created or configured it
+    /// may be lost.
+    pub fn replay_settings(&mut self, id: QueueId, settings: QueueSettings) {
+        if settings.logged {
+            self.replay_creation(id).configure(settings, 0);
+        }
+    }
+
+    fn replay_creation(&mut self, id: QueueId) -> &mut Queue {
+        self.queues
+            .entry(id)
+            .or_insert_with(|| Box::new(Queue::new(id, logged(), 0)))
+    }
+
     /// Replays the entry at `place`. Call this before the first [`Self::handle`].
     ///
     /// # Errors
-    /// After [`EntryError::Version`], the shard must not be used. After any other error, it has applied all commands
-    /// before the invalid one and the intact messages after it.
+    /// The entry can't be decoded. The shard may have applied a part of it, and must not be used.
     pub fn replay(&mut self, place: impl Into<Place>, entry: &[u8]) -> Result<(), EntryError> {
         let place = place.into();
         let mut rest = entry;
@@ -134,11 +156,7 @@ impl Shard {
                 .for_each(|queue| queue.start_epoch());
         }
         for _ in 0..header.commands {
-            let start = entry.len() - rest.len();
-            if let Err(error) = self.replay_next(place.at, entry, &mut rest, header.now_ms) {
-                self.salvage(place, entry, start);
-                return Err(error);
-            }
+            self.replay_next(place.at, entry, &mut rest, header.now_ms)?;
         }
         if rest.is_empty() {
             Ok(())
@@ -164,21 +182,14 @@ impl Shard {
         self.replay_command(command, location, time_ms)
     }
 
-    /// Recovers the intact messages of a corrupt entry, starting at offset `from`. A message is intact if its checksum
-    /// and location match. Other commands have no checksum of their own and are skipped.
+    /// Recovers the intact messages of a corrupt entry. Other commands have no checksum of their own and are skipped.
     ///
     /// Call this during a replay if an entry is corrupt, or with an empty `entry` if it is lost. Acknowledged messages
     /// may then reappear, flagged as redelivered.
-    pub fn salvage(&mut self, at: impl Into<Place>, entry: &[u8], mut from: usize) {
-        let at = at.into();
-        while let Some(rest) = entry.get(from..).filter(|rest| !rest.is_empty()) {
-            let Some((publish, location)) = intact_publish(rest, at, from) else {
-                from += 1;
-                continue;
-            };
+    pub fn salvage(&mut self, at: impl Into<Place>, entry: &[u8]) {
+        for (publish, location) in command::intact_publishes(at.into(), entry) {
             // Ignore the error: a message with invalid names can't be delivered anyway.
             let _ = self.replay_command(Command::Publish(publish), location, publish.arrival_ms());
-            from += publish.len();
         }
         self.has_lost_entries = true;
         for queue in self.queues.values_mut() {
@@ -208,11 +219,7 @@ impl Shard {
                     ranges.into_iter().for_each(|range| queue.forget(range));
                 }
             }
-            Command::Create(id) => {
-                self.queues
-                    .entry(id)
-                    .or_insert_with(|| Box::new(Queue::new(id, logged(), 0)));
-            }
+            Command::Create(id) => _ = self.replay_creation(id),
             Command::Delete(id) => drop(self.queues.remove(&id)),
             Command::Failed { queue, ranges } => {
                 if let Some(queue) = self.queues.get_mut(&queue) {
@@ -303,14 +310,6 @@ impl Shard {
         }
         Ok(())
     }
-}
-
-/// Returns the publish at the start of `bytes` with its location, if the log wrote it at offset `from` of `entry`.
-fn intact_publish(bytes: &[u8], entry: Place, from: usize) -> Option<(Publish<'_>, Location)> {
-    let publish = Publish::decode(bytes).ok()?;
-    let location = entry.at.part(from as u32, publish.len() as u32)?;
-    publish.check_at(location.stamped(entry.stamp)).ok()?;
-    Some((publish, location))
 }
 
 impl Queue {

@@ -18,6 +18,7 @@
 //! | 18 | pause queue | id u32 · u8 1 to pause, 0 to resume |
 //! | 21 | create auto-delete queue | like create queue |
 //! | 25 | rename queue | id u32 · name |
+//! | 27 | not a change, but a quarantine record | see `quarantine` in `warren-engine` |
 //!
 //! Only changes for which [`Change::is_logged`] is true are written. That covers all exchanges,
 //! durable non-exclusive queues, and the bindings between them, so the format doesn't need to store
@@ -129,6 +130,8 @@ pub(super) mod kind {
     pub(crate) const DELETE_MIGRATION: u8 = 24;
     pub(crate) const RENAME_QUEUE: u8 = 25;
     pub(crate) const PUT_MIGRATION: u8 = 26;
+    /// Starts a quarantine record, which the node handles before the topology sees it.
+    pub const QUARANTINE: u8 = 27;
 }
 
 // Binding destination tags.

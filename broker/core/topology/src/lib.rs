@@ -90,6 +90,7 @@ pub use administration::{Administration, PolicyDeclaration};
 pub use administration_change::AdministrationChange;
 pub use arguments::equivalence::is_inequivalent_declaration;
 pub use arguments::exchange::EXCHANGE_ARGUMENTS;
+pub use change::kind::QUARANTINE as QUARANTINE_KIND;
 pub use change::{Change, ChangeError};
 pub use migration::{MigrationRecord, MigrationStage, QUARANTINE_PREFIX};
 pub use pattern::{Pattern, PatternError};
@@ -346,8 +347,12 @@ impl Topology {
     }
 
     /// Recreates a queue whose declaration was lost, as `recovered-<id>` in the virtual host `/`.
-    /// Does nothing if that virtual host doesn't exist.
+    /// Also recreates that virtual host if it was deleted.
     pub fn restore_queue(&mut self, id: QueueId, shard: ShardId, kind: QueueKind) {
+        if self.vhost(DEFAULT_VHOST).is_none() {
+            let vhost = Arc::new(VhostRecord::default_vhost());
+            self.apply_administration(&AdministrationChange::PutVhost(vhost));
+        }
         let queue_type = match kind {
             QueueKind::Classic | QueueKind::Delayed => QueueType::Classic,
             QueueKind::Quorum => QueueType::Quorum,

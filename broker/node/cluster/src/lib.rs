@@ -37,6 +37,7 @@
 //! - `joining`: joins a new node to the cluster.
 //! - `second_cluster`: prevents and reports a second cluster among the configured nodes.
 //! - `take_over`: runs the node as a follower until it is elected.
+//! - `quarantine`: gives up a record that no node can replay.
 //! - `local_node`: state shared by the tasks in these modules.
 //! - `driver` and `events`: save the member file, send messages, run timers and log elections.
 //! - `wire`, `tls` and `secret`: the inter-node protocol and its authentication.
@@ -71,6 +72,7 @@ mod other_logs;
 mod peers;
 mod ports;
 mod problems;
+mod quarantine;
 mod recover;
 mod second_cluster;
 mod secret;
@@ -81,6 +83,8 @@ mod surveyor;
 mod take_over;
 mod tls;
 mod wire;
+#[cfg(test)]
+mod wire_format_tests;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 use warren_contract::survey::NodeState;
 use warren_engine::consensus::proof;
+use warren_engine::node_log::format::Format;
 use warren_engine::node_log::repair::LogRepair;
 use warren_net::client::{Client, ClientSenders, ClientSocket};
 use warren_net::node_handshakes::{NodeHandshake, NodeHandshakes};
@@ -326,6 +327,7 @@ impl LocalNode {
             membership: self.consensus.membership(),
             release: env!("CARGO_PKG_VERSION").into(),
             backup_destination: self.backup_destination.clone(),
+            format: Format::CURRENT,
         }
     }
 

@@ -274,4 +274,11 @@ mod tests {
         // Same file names and lengths but different records, and the last files are missing.
         copy_and_compare(&mut copy, &log(2, 7)).await;
     }
+
+    #[test]
+    fn prefix_format_is_stable() {
+        let json = r#"{"len":7,"digest":[1,2]}"#;
+        let prefix: Prefix = serde_json::from_str(json).unwrap();
+        assert_eq!(serde_json::to_string(&prefix).unwrap(), json);
+    }
 }

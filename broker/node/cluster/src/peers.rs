@@ -18,6 +18,7 @@ use tracing::{debug, info, warn};
 use warren_config::ClusterConfig;
 use warren_contract::survey::NodeState;
 use warren_engine::consensus::proof;
+use warren_engine::node_log::format::Format;
 use warren_engine::statistics::resources::NodeResources;
 use warren_net::node_stream::NodeStream;
 use warren_replication::{
@@ -259,6 +260,7 @@ struct Peer {
     process: ProcessId,
     release: Arc<str>,
     backup_destination: String,
+    format: Format,
     connected_at: Instant,
     /// `None` while the node is disconnected.
     messages: Option<mpsc::Sender<Message>>,
@@ -290,6 +292,13 @@ impl Peers {
     /// Returns the release that a node reported when it last connected.
     pub(super) fn release(&self, node: NodeId) -> Option<Arc<str>> {
         Some(Arc::clone(&self.nodes.lock().get(&node)?.release))
+    }
+
+    /// Returns the log format that a connected node has announced.
+    pub(super) fn format(&self, node: NodeId) -> Option<Format> {
+        let nodes = self.nodes.lock();
+        let peer = nodes.get(&node).filter(|peer| peer.is_connected())?;
+        Some(peer.format)
     }
 
     /// Returns the address and backup destination of a connected node whose destination differs from `own`.
@@ -329,6 +338,7 @@ impl Peers {
             process: welcome.process,
             release: Arc::from(welcome.release.as_str()),
             backup_destination: welcome.backup_destination.clone(),
+            format: welcome.format,
             connected_at: Instant::now(),
             messages,
         };

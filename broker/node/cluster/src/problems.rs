@@ -1,21 +1,14 @@
 //! Background checks for [health issues](warren_telemetry::problems) that no other task would notice.
 
 use std::mem;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use tracing::debug;
-use warren_platform::blocking;
 use warren_replication::{Member, SharedMember};
-use warren_storage::{ReadOnlyDirectory, quarantined_names};
-use warren_telemetry::problems::{ProblemKind, Problems};
+use warren_telemetry::problems::ProblemKind;
 
 use super::LocalNode;
-
-/// How often to look for quarantined records, which an administrator may delete at any time.
-const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long a leader with pending records may go without a commit before it raises a health issue.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,34 +35,6 @@ pub(super) async fn report_stop(node: Arc<LocalNode>) {
             let problems = &node.dialer.problems;
             problems.set(ProblemKind::NodeStopped, reason.to_string());
         }
-    }
-}
-
-/// Raises a health issue while `log_dir` contains quarantined records. Never returns.
-pub(super) async fn report_quarantined(problems: Problems, log_dir: PathBuf) {
-    loop {
-        let directory = log_dir.clone();
-        let search = move || anyhow::Ok(quarantined_names(&ReadOnlyDirectory::open(directory)?)?);
-        match blocking::run(search).await {
-            Ok(Ok(names)) if names.is_empty() => problems.clear(ProblemKind::RecordsQuarantined),
-            Ok(Ok(names)) => {
-                let message = format!(
-                    "confirmed messages may be lost: the other nodes elected a leader while this node was away, and that \
-                     leader is missing records that this node had. The records are quarantined in {} as {}. Read them with \
-                     `warren log export <name>`, then delete these files to clear this health issue",
-                    log_dir.display(),
-                    names.join(", ")
-                );
-                problems.set(ProblemKind::RecordsQuarantined, message);
-            }
-            // A new node has no log yet.
-            Ok(Err(error)) => debug!(
-                error = format!("{error:#}"),
-                "cannot list the message log files"
-            ),
-            Err(_) => return,
-        }
-        sleep(SEARCH_INTERVAL).await;
     }
 }
 

@@ -12,9 +12,10 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 use warren_config::{ClusterConfig, Config};
 use warren_engine::consensus::{Consensus, proof};
-use warren_engine::node_log::log::{self, LastMembers, OpenedLog};
+use warren_engine::node_log::log::{self, OpenedLog};
 use warren_engine::node_log::log_check::LogCheck;
 use warren_engine::node_log::repair::{LogRepair, OtherNodes};
+use warren_engine::node_log::replay::LastMembers;
 use warren_net::port::cannot_listen;
 use warren_platform::blocking;
 use warren_replication::{
@@ -71,11 +72,6 @@ impl Cluster {
             .map(|opened| opened.log.terms().clone())
             .unwrap_or_default();
         let node = LocalNode::start(config, dialer, &ports, member, terms, found.corruption())?;
-        let log_dir = config.data_dir.join("log");
-        tokio::spawn(problems::report_quarantined(
-            ports.problems.clone(),
-            log_dir,
-        ));
         let restored = async {
             match found {
                 LogAtStart::Opened(opened) => Ok(opened),

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::block_in_place;
 use warren_contract::survey::NodeState;
+use warren_engine::node_log::format::Format;
 use warren_engine::statistics::resources::NodeResources;
 use warren_replication::{
     Batch, FromLeader, History, LogTerms, Membership, Message, NodeId, ProcessId, Rank,
@@ -171,6 +172,9 @@ pub(super) struct Welcome {
     pub(super) release: String,
     /// The node's `backup.destination`, or empty if it has none.
     pub(super) backup_destination: String,
+    /// The newest format of the message log that the node can replay.
+    #[serde(default = "Format::first")]
+    pub(super) format: Format,
 }
 
 /// The status that followers request from the leader.

@@ -203,5 +203,6 @@ async fn copy_log(
         );
         return Err(MustRestart.into());
     }
+    led.quarantine_skipped(&mut opened).await?;
     Ok((led, opened, state))
 }

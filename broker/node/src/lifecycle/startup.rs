@@ -15,6 +15,7 @@ use warren_config::{AuthenticationConfig, Config, Sources};
 use warren_engine::consensus::Consensus;
 use warren_engine::node_log::data_directory;
 use warren_engine::node_log::log::{self, OpenedLog};
+use warren_engine::node_log::quarantine;
 use warren_engine::node_log::recovery::RecoveredState;
 use warren_engine::overload::recent_drops::RecentDrops;
 use warren_engine::overload::vhost_quotas::QuotaMeter;
@@ -130,6 +131,11 @@ impl Startup {
     pub async fn recover(&mut self) -> anyhow::Result<Recovered> {
         let config = &self.config;
         data_directory::create(&config.data_dir)?;
+        let problems = self.metrics.problems.clone();
+        tokio::spawn(quarantine::report_files(
+            problems,
+            config.data_dir.join("log"),
+        ));
         let state = RecoveredState::empty(
             &config.limits,
             process_memory_limit()?,
@@ -232,7 +238,7 @@ impl Recovered {
 
     /// Returns whether the node has run before.
     pub fn has_records(&self) -> bool {
-        !self.opened.last.is_empty()
+        !self.opened.replayed.last.is_empty()
     }
 }
 
@@ -318,6 +324,7 @@ fn recover_alone(config: &Config, mut state: RecoveredState) -> anyhow::Result<R
     member.check_log_exists(&config.data_dir)?;
     let mut opened = log::open(config, member.cluster_id(), true, Vec::new(), &mut state)?;
     let consensus = member.lead_alone(&mut opened.log)?;
+    opened.quarantine_skipped(&consensus)?;
     Ok(Recovered {
         state,
         opened,

@@ -87,7 +87,8 @@ pub(super) fn start_tasks(
     opened: OpenedLog,
     resources: Resources,
 ) -> anyhow::Result<(Handles, LogWriter, CheckpointTrigger)> {
-    let last = opened.last.clone();
+    let last = opened.replayed.last.clone();
+    let has_lost_records = state.corrupt_parts > 0 || !opened.replayed.skipped.is_empty();
     let metrics = resources.metrics.clone();
     let memory = MemoryMonitor::new(
         resources.alarms.clone(),
@@ -104,8 +105,8 @@ pub(super) fn start_tasks(
         resources.alarms.clone(),
         metrics.clone(),
     )?;
-    if state.corrupt_parts > 0 {
-        // Checkpoint now, so that the next start doesn't need the corrupt part.
+    if has_lost_records {
+        // Checkpoint now, so that the next start doesn't have to skip them again.
         log.checkpoint.now();
     }
     let (metadata, deletions, mailbox) = mailbox();

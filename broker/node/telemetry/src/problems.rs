@@ -43,7 +43,7 @@ pub enum ProblemKind {
     /// A node has stopped participating, because the leader lacks confirmed records or the cluster
     /// has moved on without it.
     NodeStopped,
-    /// A node has quarantined records that the leader lacks and that may have been confirmed.
+    /// A node has quarantined records that may have been confirmed, because the leader lacks them or they can't be replayed.
     RecordsQuarantined,
     /// The leader can't replicate its records to a majority.
     CommitsStalled,

@@ -92,6 +92,8 @@
 mod compaction;
 mod entry;
 mod extensions;
+#[cfg(test)]
+mod format_tests;
 mod message;
 mod placement;
 mod publish;
@@ -112,7 +114,7 @@ pub use entry::{Entry, SealedEntry};
 pub use extensions::{Extension, Extensions};
 pub use message::Message;
 pub use message::{routing_text, short_key};
-pub use placement::place_compaction;
+pub use placement::{intact_publishes, place_compaction};
 pub use publish::{Attributes, Link, Publish, PublishHead, PublishNumber, add_checksum};
 pub use shared::{PendingLinks, SharedMessage};
 

@@ -17,6 +17,27 @@ use crate::location::{Location, Place};
 /// buffer.
 const COPIED_MAX: usize = 4096;
 
+/// Finds the publish commands in a payload that may not be decodable, and returns them with their locations.
+///
+/// A command counts only if its checksum proves that the log wrote it at exactly that position of the record at `place`.
+pub fn intact_publishes(
+    place: Place,
+    payload: &[u8],
+) -> impl Iterator<Item = (Publish<'_>, Location)> {
+    let publish_at = move |offset: usize| {
+        let publish = Publish::decode(&payload[offset..]).ok()?;
+        let location = place.at.part(offset as u32, publish.len() as u32)?;
+        publish.check_at(location.stamped(place.stamp)).ok()?;
+        Some((publish, location))
+    };
+    let mut from = 0;
+    core::iter::from_fn(move || {
+        let (publish, location) = (from..payload.len()).find_map(publish_at)?;
+        from = (location.offset - place.at.offset) as usize + publish.len();
+        Some((publish, location))
+    })
+}
+
 /// Returns the payload to write at `at` for a compaction record, which must be the only element of
 /// `parts`. Messages keep their original arrival times.
 pub fn place_compaction(parts: &[Bytes], at: impl Into<Place>) -> Vec<Bytes> {

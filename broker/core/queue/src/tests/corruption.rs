@@ -1,6 +1,7 @@
 //! Messages whose bytes have changed in the log.
 
 use warren_model::Location;
+use warren_model::command::Moves;
 
 use super::*;
 
@@ -198,7 +199,7 @@ fn replayed(world: &World, mut change: impl FnMut(usize, &mut Vec<u8>) -> bool) 
     for (number, (at, entry)) in world.log.payloads().enumerate() {
         let mut entry = entry.to_vec();
         if change(number, &mut entry) {
-            shard.salvage(at, &entry, 0);
+            shard.salvage(at, &entry);
         } else {
             shard.replay(at, &entry).expect("the entry is intact");
         }
@@ -295,6 +296,21 @@ fn compaction_does_not_make_a_misdirected_message_valid() {
     assert!(locations(&world).iter().all(|to| to.segment == at.segment));
     assert_eq!(world.drain_bodies(), ["aaaa", "cccc"]);
     assert_eq!(world.corrupt, 1);
+}
+
+#[test]
+fn compaction_after_a_lost_entry_does_not_replace_other_messages() {
+    let mut world = World::with(logged());
+    let lost = world.log.record_count();
+    for body in ["aaaa", "bbbb", "cccc"] {
+        world.publish_bodies(&[body]);
+    }
+    let mut after = replayed_without(&world, lost);
+    let records = world.shard.snapshot().live_records(&(0..9).collect());
+    let (at, payload) = after.log.compact(&records);
+    let moves = Moves::decode(&payload).expect("the record is intact");
+    after.shard.replay_compaction(at, &moves);
+    assert_eq!(after.drain_bodies(), ["bbbb", "cccc"]);
 }
 
 #[test]

@@ -428,3 +428,12 @@ fn restored_queue_is_in_the_next_snapshot() {
     );
     assert_eq!(again.topology.free_queue_id(true), Some(QueueId(8)));
 }
+
+#[test]
+fn queue_without_a_declaration_is_restored_although_the_default_vhost_was_deleted() {
+    let mut topology = Fixture::new().topology;
+    topology.remove_vhost(&Arc::from("/"));
+    topology.restore_queue(QueueId(7), ShardId(2), QueueKind::Classic);
+    let again = replayed(&[&topology.snapshot()]);
+    assert!(again.vhost().queue("recovered-7").is_some());
+}

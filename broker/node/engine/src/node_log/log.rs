@@ -1,6 +1,5 @@
 //! Opens and replays the node's message log, starts the log thread, and reports synced records to consensus.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,19 +11,19 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 use tracing::{error, info, warn};
-use warren_config::Config;
+use warren_config::{Config, RecordName};
 use warren_model::command::{PendingLinks, place_compaction};
 use warren_model::limits::ENTRY_BYTES;
-use warren_model::{Location, Place, ShardId};
+use warren_model::{Location, ShardId};
 use warren_platform::logging;
-use warren_replication::{MEMBERS_SHARD, Members, RecordId, SharedMember};
+use warren_replication::{RecordId, SharedMember};
 use warren_resources::alarms::Alarms;
 use warren_resources::alarms::disk::DiskMonitor;
 use warren_resources::alarms::memory_limit::process_memory_limit;
 use warren_session::limits::MESSAGE_BYTES_MAX;
 use warren_storage::{
     Batch, Completion, CorruptPart, Disk, FileDisk, Kind, Log, LogEnd, LogError, LogWriter,
-    MAX_PAYLOAD_LEN, Options, Position, Record, RecordError, Recovered, Retention, Tag,
+    MAX_PAYLOAD_LEN, Options, Position, Record, RecordError, Retention, Tag,
 };
 use warren_telemetry::metrics::Metrics;
 
@@ -32,52 +31,23 @@ use crate::consensus::Consensus;
 use crate::mailbox::signal::ShardSignal;
 use crate::node_log::body_reader::{LogBodyReader, SharedReads, SyncedEnd};
 use crate::node_log::loader::Loader;
+use crate::node_log::quarantine::with_advice;
 use crate::node_log::repair::LogRepair;
+use crate::node_log::replay::{LogReplay, Replayed, Replayer};
 use crate::node_log::sizes::LogSizes;
 
 /// The largest message must fit in one record, together with the header and the other commands in its entry.
 const _: () =
     assert!(MESSAGE_BYTES_MAX + 2 * ENTRY_BYTES as u64 + (1 << 20) < MAX_PAYLOAD_LEN as u64);
 
-/// Receives the log's contents in replay order.
-pub trait LogReplay {
-    /// A shard's state as of the checkpoint. Snapshots arrive before any entries.
-    fn snapshot(&mut self, _shard: ShardId, _bytes: &[u8]) -> anyhow::Result<()> {
-        Ok(())
-    }
-    /// An entry that is newer than the shard's snapshot.
-    fn entry(&mut self, _shard: ShardId, _at: Place, _bytes: &[u8]) -> anyhow::Result<()> {
-        Ok(())
-    }
-    /// A compaction record, which moves messages of any shard to a new location.
-    fn compaction(&mut self, _at: Location, _bytes: &[u8]) -> anyhow::Result<()> {
-        Ok(())
-    }
-    /// The cluster membership as of record `id`.
-    fn members(&mut self, _id: RecordId, _members: Members) {}
-    /// Corrupt records that were skipped. `shard` is `None` if they could belong to any shard.
-    fn corrupt(&mut self, _shard: Option<ShardId>, _at: Place, _bytes: &[u8]) {}
-}
-
-/// The last two membership changes in a log. Both are kept because truncation may remove the newer one.
-#[derive(Debug, Default)]
-pub struct LastMembers(pub VecDeque<(RecordId, Members)>);
-
-impl LogReplay for LastMembers {
-    fn members(&mut self, id: RecordId, members: Members) {
-        self.0.push_back((id, members));
-        if self.0.len() > 2 {
-            self.0.pop_front();
-        }
-    }
-}
-
 /// A log that is open, but has no log thread yet.
 pub struct OpenedLog {
     /// The log's files, recovered and ready for appending.
     pub log: Log<FileDisk>,
-    /// The last record of each shard.
-    pub last: BTreeMap<ShardId, RecordId>,
+    /// The result of the latest replay.
+    pub replayed: Replayed,
+    /// The records in `log.quarantine`.
+    quarantine: Vec<RecordName>,
     /// Size limits derived from the configuration, the volume size and the memory limit.
     pub bounds: LogSizes,
     /// Reads and repairs records. As returned by [`open`], it has no other nodes to fetch copies from.
@@ -103,13 +73,14 @@ pub fn open(
         lost_parts,
         ..options
     };
-    let mut replayer = Replayer::new(replay);
-    let log = Log::open(disk, options, |found| replayer.add(found))?;
-    let last = replayer.finish()?;
+    let mut replayer = Replayer::new(replay, &config.log.quarantine);
+    let mut log = Log::open(disk, options, |found| replayer.add(found))?;
+    let replayed = replayer.finish(&mut log).map_err(with_advice)?;
     Ok(OpenedLog {
         repair: LogRepair::new(log.reader(), None),
         log,
-        last,
+        replayed,
+        quarantine: config.log.quarantine.clone(),
         bounds,
     })
 }
@@ -117,7 +88,7 @@ pub fn open(
 /// Replays a log that doesn't belong to a running node into `replay`. Skips corrupt records if `accepts_loss` is set.
 ///
 /// # Errors
-/// Fails if the log cannot be read or recovered, a snapshot cannot be decoded, or a record has an unknown format.
+/// Fails if the log cannot be read or recovered, a snapshot cannot be decoded, or a record cannot be replayed.
 pub fn replay_files<D: Disk>(
     disk: D,
     cluster_id: u128,
@@ -129,9 +100,9 @@ pub fn replay_files<D: Disk>(
         accepts_loss,
         ..Options::default()
     };
-    let mut replayer = Replayer::new(replay);
-    let log = Log::open(disk, options, |found| replayer.add(found))?;
-    replayer.finish()?;
+    let mut replayer = Replayer::new(replay, &[]);
+    let mut log = Log::open(disk, options, |found| replayer.add(found))?;
+    replayer.finish(&mut log)?;
     Ok(log)
 }
 
@@ -165,112 +136,6 @@ pub fn volume(config: &Config, cluster_id: u128) -> anyhow::Result<(FileDisk, Op
         ..Options::default()
     };
     Ok((disk, options, bounds))
-}
-
-/// Feeds a log's contents to a [`LogReplay`], stopping at the first error.
-struct Replayer<'a, R> {
-    replay: &'a mut R,
-    /// The last record of each shard.
-    last: BTreeMap<ShardId, RecordId>,
-    failure: Option<anyhow::Error>,
-}
-
-impl<'a, R: LogReplay> Replayer<'a, R> {
-    fn new(replay: &'a mut R) -> Self {
-        Self {
-            replay,
-            last: BTreeMap::new(),
-            failure: None,
-        }
-    }
-
-    fn add(&mut self, found: Recovered) {
-        if self.failure.is_none() {
-            self.failure = recovered(found, &mut self.last, self.replay).err();
-        }
-    }
-
-    fn finish(self) -> anyhow::Result<BTreeMap<ShardId, RecordId>> {
-        self.failure.map_or(Ok(self.last), Err)
-    }
-}
-
-/// Replays one snapshot or record, updating `last`, the last record of each shard.
-fn recovered(
-    found: Recovered,
-    last: &mut BTreeMap<ShardId, RecordId>,
-    replay: &mut impl LogReplay,
-) -> anyhow::Result<()> {
-    match found {
-        Recovered::Snapshot(snapshot) if snapshot.shard == MEMBERS_SHARD => {
-            let members = Members::decode(&snapshot.payload)
-                .context("cannot decode the cluster membership in the checkpoint")?;
-            replay.members(snapshot.last, members);
-            Ok(())
-        }
-        Recovered::Snapshot(snapshot) => {
-            let shard = ShardId(snapshot.shard);
-            last.insert(shard, snapshot.last);
-            replay
-                .snapshot(shard, &snapshot.payload)
-                .with_context(|| format!("cannot decode the snapshot of shard {}", shard.0))
-        }
-        Recovered::Record {
-            tag,
-            id,
-            position,
-            stamp,
-            payload,
-        } => {
-            let shard = ShardId(tag.shard);
-            let place = location(position).stamped(stamp);
-            let applied = match tag.kind {
-                Kind::Entry => replay_entry(id, last.entry(shard).or_default(), || {
-                    replay.entry(shard, place, &payload)
-                }),
-                Kind::Compaction => replay.compaction(place.at, &payload),
-                Kind::Members => Members::decode(&payload)
-                    .context("the checkpoint contains no cluster membership")
-                    .map(|members| replay.members(id, members)),
-                _ => Ok(()),
-            };
-            applied.with_context(|| {
-                format!(
-                    "cannot apply record {id} of shard {} ({:?})",
-                    shard.0, tag.kind
-                )
-            })
-        }
-        Recovered::Corrupt {
-            tag,
-            position,
-            stamp,
-            payload,
-        } => {
-            // Only entries matter: the log's internal records have no payload, and compacted messages still exist at their old
-            // location.
-            let is_entry = tag.is_none_or(|tag| tag.kind == Kind::Entry);
-            if is_entry {
-                let shard = tag.map(|tag| ShardId(tag.shard));
-                replay.corrupt(shard, location(position).stamped(stamp), &payload);
-            }
-            Ok(())
-        }
-    }
-}
-
-/// Applies an entry unless the shard's snapshot already covers it.
-fn replay_entry(
-    id: RecordId,
-    last: &mut RecordId,
-    apply: impl FnOnce() -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
-    // Compare whole ids, not just indexes: a log that has lost its tail reuses indexes in a later term.
-    if id <= *last {
-        return Ok(());
-    }
-    *last = id;
-    apply()
 }
 
 /// Wraps a compaction payload in a log record.
@@ -436,11 +301,11 @@ impl OpenedLog {
     /// Replays the log again, as a follower must when it becomes the leader.
     ///
     /// # Errors
-    /// Fails if the log cannot be synced or read, a snapshot cannot be decoded, or a record has an unknown format.
+    /// Fails if the log cannot be synced or read, a snapshot cannot be decoded, or a record cannot be replayed.
     pub fn replay(&mut self, replay: &mut impl LogReplay) -> anyhow::Result<()> {
-        let mut replayer = Replayer::new(replay);
+        let mut replayer = Replayer::new(replay, &self.quarantine);
         self.log.replay(|found| replayer.add(found))?;
-        self.last = replayer.finish()?;
+        self.replayed = replayer.finish(&mut self.log).map_err(with_advice)?;
         Ok(())
     }
 

@@ -6,7 +6,7 @@
 //!
 //! A checkpoint is due after 64 MiB of records (`checkpointer`). It holds a snapshot of all shards, the topology and the cluster
 //! membership, but no message bodies. On restart, the node loads the latest checkpoint and replays the records after it
-//! (`recovery`).
+//! (`replay`, `recovery`).
 //!
 //! Segments with no live messages are deleted. While the log is much larger than its live data, *compaction* rewrites the live
 //! messages from the emptiest segments (`compactor`). Within a budget, it also defragments the backlogs of waiting queues
@@ -24,6 +24,8 @@
 //!
 //! Corrupt records are repaired from other nodes, even before a leader is elected (`repair`). A standalone broker carries on
 //! without them, as does a cluster once every node has confirmed that it has no copy.
+//!
+//! A record that is intact but can't be replayed stops the node, until an administrator gives it up (`quarantine`).
 
 pub mod backup_needs;
 pub(crate) mod body_reader;
@@ -32,10 +34,13 @@ pub mod compaction_schedule;
 pub mod compactor;
 pub mod corruption_report;
 pub mod data_directory;
+pub mod format;
 pub(crate) mod loader;
 pub mod log;
 pub mod log_check;
+pub mod quarantine;
 pub mod recovery;
 pub mod repair;
+pub mod replay;
 pub(crate) mod sizes;
 pub mod stalled_disk;

@@ -5,19 +5,21 @@ use std::collections::BTreeMap;
 use anyhow::Context;
 use tracing::error;
 use warren_config::{Config, DefaultQueueType, LimitsConfig};
-use warren_model::command::Moves;
+use warren_model::command::{Moves, intact_publishes};
 use warren_model::{Location, Place, ShardId};
 use warren_queue::{BodyReader, DeleteConditions, Shard, ShardInput, ShardOutput};
 use warren_topology::limits::TopologyLimits;
 use warren_topology::{QueueRecord, QueueType, Topology};
 
 use crate::limits::SHARDS;
-use crate::node_log::log::LogReplay;
+use crate::node_log::replay::LogReplay;
 
 /// The topology and the shards as recorded in the log.
 pub struct RecoveredState {
     /// Virtual hosts, users, exchanges, queues and bindings.
     pub topology: Topology,
+    /// The topology before the replay.
+    empty_topology: Topology,
     /// The messages of all queues.
     pub shards: BTreeMap<ShardId, Shard>,
     /// Number of corrupt log ranges that replay skipped.
@@ -36,7 +38,12 @@ impl RecoveredState {
         if has_others {
             topology = topology.with_all_messages_logged();
         }
+        Self::before_replay(topology)
+    }
+
+    fn before_replay(topology: Topology) -> Self {
         Self {
+            empty_topology: topology.clone(),
             topology,
             shards: (1..=SHARDS.get())
                 .map(|id| (ShardId(id), Shard::new()))
@@ -47,7 +54,7 @@ impl RecoveredState {
         }
     }
 
-    /// Sets the node's queue defaults. [`Self::lead`] also applies the consumer timeout to recovered queues.
+    /// Sets the node's queue defaults, before the replay. [`Self::lead`] also applies the consumer timeout to recovered queues.
     pub fn with_queue_defaults(self, config: &Config) -> Self {
         let queue_type = match config.default_queue_type {
             DefaultQueueType::Classic => QueueType::Classic,
@@ -58,7 +65,7 @@ impl RecoveredState {
             .topology
             .with_consumer_timeout(config.consumer_timeout())
             .with_default_queue_type(queue_type);
-        Self { topology, ..self }
+        Self::before_replay(topology)
     }
 
     fn shard(&mut self, shard: ShardId) -> anyhow::Result<&mut Shard> {
@@ -68,6 +75,25 @@ impl RecoveredState {
                 shard.0
             )
         })
+    }
+
+    /// Continues after a lost entry of `shard`, or of any shard, keeping the intact messages in `salvage`.
+    fn lose(&mut self, shard: Option<ShardId>, place: Place, salvage: &[u8]) {
+        let is_affected = |id| shard.is_none_or(|shard| shard == id);
+        self.has_lost_changes |= is_affected(ShardId::METADATA);
+        // The entry may have created a queue or removed its TTL. Without that change, later messages would be dropped too.
+        for queue in self.topology.queues() {
+            if is_affected(queue.shard)
+                && let Some(state) = self.shards.get_mut(&queue.shard)
+            {
+                state.replay_settings(queue.id, self.topology.settings(queue));
+            }
+        }
+        for (id, state) in &mut self.shards {
+            if is_affected(*id) {
+                state.salvage(place, salvage);
+            }
+        }
     }
 
     /// Ends the replay and reconciles the shards with the topology. A crash may have happened after
@@ -108,6 +134,10 @@ impl RecoveredState {
 }
 
 impl LogReplay for RecoveredState {
+    fn reset(&mut self) {
+        *self = Self::before_replay(self.empty_topology.clone());
+    }
+
     fn snapshot(&mut self, shard: ShardId, bytes: &[u8]) -> anyhow::Result<()> {
         if shard == ShardId::METADATA {
             return Ok(self.topology.replay(bytes)?);
@@ -126,7 +156,7 @@ impl LogReplay for RecoveredState {
     fn compaction(&mut self, at: Location, bytes: &[u8]) -> anyhow::Result<()> {
         let moves = Moves::decode(bytes)?;
         for shard in self.shards.values_mut() {
-            shard.move_messages(at, &moves);
+            shard.replay_compaction(at, &moves);
         }
         Ok(())
     }
@@ -137,12 +167,37 @@ impl LogReplay for RecoveredState {
             "part of the message log is corrupt, and no other node has a copy; continuing without it"
         );
         self.corrupt_parts += 1;
-        self.has_lost_changes |= shard.is_none_or(|shard| shard == ShardId::METADATA);
-        for (id, state) in &mut self.shards {
-            if shard.is_none_or(|shard| shard == *id) {
-                state.salvage(place, bytes, 0);
+        self.lose(shard, place, bytes);
+    }
+
+    fn quarantined(&mut self, shard: ShardId, place: Place, bytes: &[u8]) {
+        if shard == ShardId::METADATA {
+            error!(
+                "skipping a quarantined record with changes to definitions, such as queues, users or policies"
+            );
+        }
+        let count = || {
+            let mut counts = BTreeMap::<_, u64>::new();
+            for (publish, _) in intact_publishes(place, bytes) {
+                for queue in publish.queues() {
+                    *counts.entry(queue).or_default() += 1;
+                }
+            }
+            counts
+        };
+        // The bug that poisons this record could be in the decoder.
+        let counts = std::panic::catch_unwind(count).unwrap_or_default();
+        for (queue, messages) in counts {
+            if let Some(queue) = self.topology.queue_by_id(queue) {
+                error!(
+                    vhost = &*queue.vhost,
+                    queue = &*queue.name,
+                    messages,
+                    "skipping the messages of a quarantined record"
+                );
             }
         }
+        self.lose(Some(shard), place, &[]);
     }
 }
 
