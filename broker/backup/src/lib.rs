@@ -50,6 +50,8 @@ mod destination;
 mod disk_loss;
 mod downloaded_log;
 mod files;
+#[cfg(test)]
+mod format_tests;
 mod heartbeat;
 mod http;
 mod lag;

@@ -135,7 +135,7 @@ pub(crate) struct RestoredDirectory {
 
 /// A recovery point that the files hold completely. They may contain later bytes too.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct State {
+pub(crate) struct State {
     cluster: String,
     /// See [`Manifest::origin`].
     origin: u64,

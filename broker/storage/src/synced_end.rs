@@ -229,3 +229,31 @@ impl<F> SyncedEndFile<F> {
         disk.write_at(&self.0, &mut [IoSlice::new(&end.encode())], 0)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use warren_consensus::RecordId;
+
+    use super::*;
+
+    #[test]
+    fn synced_end_has_the_documented_format() {
+        let end = LogEnd {
+            point: LogPoint {
+                segment: 7,
+                offset: 8232,
+            },
+            last: RecordId {
+                term: 9,
+                index: 990,
+            },
+        };
+        let synced = SyncedEnd {
+            end,
+            is_sealed: true,
+        };
+        let expected = b"WARRENSE\x07\0\0\0\x28\x20\0\0\x09\0\0\0\0\0\0\0\xde\x03\0\0\0\0\0\0\x01\0\0\0\x9c\xf2\xd7\xbc";
+        assert_eq!(&synced.encode(), expected);
+        assert_eq!(SyncedEnd::decode(expected), Some(synced));
+    }
+}

@@ -64,6 +64,48 @@ fn file_contains_all_fields() {
     assert_eq!(MemberFile::decode(&new.encode()), Ok(new));
 }
 
+/// Existing data directories contain these bytes, so they must never change.
+#[test]
+fn member_file_has_the_documented_format() {
+    let mut file = file();
+    let first_records = vec![RecordId::default(), RecordId { term: 4, index: 1 }];
+    file.committed = LogTerms::from_first_records(first_records, 6).unwrap();
+    let numbers = |fields: &[&[u64]]| -> Vec<u8> {
+        fields
+            .concat()
+            .into_iter()
+            .flat_map(u64::to_le_bytes)
+            .collect()
+    };
+    let current: &[u64] = &[3, 77, 78, 79, 1, 80];
+    let mut slot = b"WARRENMF\x02\0\0\0\x3f\0\0\0".to_vec();
+    slot.extend(numbers(&[
+        &[9, 0x090a_0b0c_0d0e_0f10, 0x0102_0304_0506_0708], // revision and cluster
+        &[2, 3, 77, 5, 78],                                 // generations, node, term and vote
+        &[4, 1000, 3, 900], // corruption, and the last membership change
+        current,
+        &[1, 77, 0],         // previous members
+        &[5, 3, 2, 800],     // limits, and the previous membership change
+        &[6, 2, 0, 0, 4, 1], // committed records
+        &[11],               // location
+    ]));
+    slot.resize(4092, 0);
+    slot.extend(crc32c::crc32c(&slot).to_le_bytes());
+    assert_eq!(file.encode(), slot);
+    assert_eq!(file.membership.current.encode(), numbers(&[current, &[5]]));
+
+    use flag::*;
+    let flags = [
+        COPIES_LOG,
+        LEADS_ALONE,
+        QUARANTINES_LOG,
+        CORRUPT,
+        KNOWS_LAST_RECORD,
+        NEEDS_NEW_ID,
+    ];
+    assert_eq!(flags, [1, 2, 4, 8, 16, 32]);
+}
+
 #[test]
 fn largest_cluster_fits_into_a_slot() {
     let mut file = file();

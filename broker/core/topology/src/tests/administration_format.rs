@@ -153,3 +153,70 @@ fn administration_log_format_is_stable() {
         b"\x11\x01v\x01p\x00",
     );
 }
+
+#[test]
+fn parameter_and_migration_format_is_stable() {
+    let check = |change, expected: &[u8]| assert_encoding(Change::Administration(change), expected);
+    let name = |name: &str| Arc::<str>::from(name);
+    check(
+        AdministrationChange::PutGlobalParameter {
+            name: name("p"),
+            value: name("1"),
+        },
+        b"\x13\x01p\x01\x00\x00\x001",
+    );
+    check(
+        AdministrationChange::DeleteGlobalParameter { name: name("p") },
+        b"\x14\x01p",
+    );
+    check(
+        AdministrationChange::PutShovel(Arc::new(Shovel {
+            vhost: name("v"),
+            name: name("s"),
+            user: Some(name("u")),
+            definition: SecretJson(name("{}")),
+        })),
+        b"\x16\x01v\x01s\x01u\x02\x00\x00\x00{}",
+    );
+    check(
+        AdministrationChange::DeleteShovel {
+            vhost: name("v"),
+            name: name("s"),
+        },
+        b"\x17\x01v\x01s",
+    );
+    check(AdministrationChange::SetMigration(None), b"\x18");
+    for (stage, code) in [
+        (MigrationStage::Closed, 0),
+        (MigrationStage::Filling, 1),
+        (MigrationStage::Open, 2),
+    ] {
+        let record = MigrationRecord {
+            state: SecretJson(name("{}")),
+            vhosts: [name("v")].into(),
+            stage,
+        };
+        let expected = [
+            &b"\x1a\x02\x00\x00\x00{}"[..],
+            &[code],
+            b"\x01\x00\x00\x00\x01v",
+        ];
+        check(
+            AdministrationChange::SetMigration(Some(Arc::new(record))),
+            &expected.concat(),
+        );
+    }
+}
+
+/// The log stores these by their position in the list.
+#[test]
+fn numbers_of_exchange_types_and_policy_targets_are_stable() {
+    assert_eq!(
+        ExchangeKind::ALL.map(ExchangeKind::name).join(" "),
+        "direct fanout topic headers x-consistent-hash x-modulus-hash x-random x-local-random x-federation-upstream"
+    );
+    assert_eq!(
+        ApplyTo::ALL.map(ApplyTo::name).join(" "),
+        "all queues classic_queues quorum_queues streams exchanges"
+    );
+}
