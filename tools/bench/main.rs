@@ -1,382 +1,308 @@
-//! `bench`: compares Warren with other brokers under equal loads, and with the machine's limits.
+//! `bench`: compares Warren with other brokers under equal loads.
 //!
-//! # Modules
-//!
-//! | modules | contain |
-//! | --- | --- |
-//! | `run`, `plot` | the runs of the scenarios; the chart of a report |
-//! | `report` | tables, JSON and the page for the documentation |
-//! | `machine` | the description of the machine and of the versions |
-//! | `broker` | start and stop of the compared brokers |
-//! | `scenario`, `nats`, `perf_test`, `machine_limits` | the table of scenarios; other load generators; the limits of disk and network |
-//! | `load`, `sample` | the load generator; measured values |
-//! | `product`, `cores`, `control_group`, `network_volume`, `usage` | the names of the brokers; CPUs, memory limits, a slow volume and resource usage of processes |
+//! `bench run` goes through the scenarios (`scenario`) in rounds. For each run, `measure` starts a new broker (`broker`) and
+//! drives it with a load generator (`load`, `failover`, `nats` or `perf_test`). The run is appended to the raw results
+//! (`results`) at once. `bench report` turns that file, and nothing else, into the page (`report`) and its chart (`plot`).
 
 mod broker;
-mod control_group;
 mod cores;
+mod failover;
+mod installation;
 mod load;
-mod machine;
-mod machine_limits;
+mod measure;
 mod nats;
-mod network_volume;
 mod perf_test;
 mod plot;
 mod product;
 mod report;
-mod run;
-mod sample;
+mod results;
 mod scenario;
 mod usage;
 
 use std::io::Write;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use broker::Installation;
-use clap::{Args, Parser, Subcommand};
-use cores::{Cores, Sharing};
-use load::{Edge, Latency, Load, Outcome};
-use machine::Machine;
-use nats::Nats;
-use network_volume::NetworkVolume;
-use perf_test::PerfTest;
+use clap::{Args, Parser, Subcommand, ValueEnum};
+use installation::{Installation, line_of};
+use load::{Endpoint, Load};
 use product::Product;
-use report::Report;
-use run::Bench;
-use scenario::{Group, Scenario};
-use usage::{Disk, processor_time};
-use warren_testkit::command::find_installed;
-use warren_testkit::machine::packages::install_missing;
+use results::{Metric, Run};
+use scenario::Scenario;
+use usage::MachineTime;
+use warren_testkit::command::is_installed;
+use warren_testkit::machine::process::raise_file_limit;
 use warren_testkit::machine::sandbox;
+use warren_testkit::pki::certificates;
 use warren_testkit::release::{Profile, Release, target_directory, workspace};
-use warren_testkit::services::rabbitmq::Chroot;
+
+/// Name of the raw results. The page links to it.
+const RESULTS: &str = "benchmarks.jsonl";
 
 /// Measure brokers.
 #[derive(Parser)]
 struct Arguments {
     #[command(subcommand)]
-    command: Command,
+    action: Action,
 }
 
 #[derive(Subcommand)]
-enum Command {
-    /// Compare Warren with RabbitMQ, NATS and LavinMQ. Needs root. Installs and builds missing tools the first
-    /// time.
+enum Action {
+    /// Compare Warren with LavinMQ, RabbitMQ and NATS, and write the report. Needs root. Installs missing tools, except LavinMQ.
     Run(RunArguments),
-    /// Run a load on a running broker and print its rate. A lost, duplicate or disordered message
-    /// is an error.
-    #[command(after_help = EXAMPLES)]
-    Load(LoadArguments),
+    /// Write benchmarks.md and benchmarks.svg from the raw results beside them, without measuring.
+    Report {
+        /// Directory of benchmarks.jsonl.
+        #[arg(default_value_os_t = workspace().join("docs"))]
+        directory: PathBuf,
+    },
+    /// Run a load on a broker that is already running on this machine, and print the results as JSON.
+    Load {
+        /// The broker's AMQP port.
+        #[arg(long, default_value_t = broker::PORT)]
+        port: u16,
+        #[command(flatten)]
+        load: Load,
+    },
 }
-
-const EXAMPLES: &str = "Examples:
-  bench load --port 5672
-        transient 16-byte messages, one producer, one consumer, as fast as it goes
-  bench load --port 5672 --size 1024 --persistent --window 200 --ack 100 --prefetch 400
-        each message logged and confirmed; at most 200 wait for their confirm
-  bench load --port 5672 --size 1024 --persistent --window 200 --rate 2000 --ack 100 --prefetch 400
-        latency at a rate
-  bench load --port 5672 --persistent --window 1000 --count 1000000 --consumers 0 --keep
-  bench load --port 5672 --producers 0 --count 1000000 --ack 100 --prefetch 400
-        a backlog, and its drain
-
-Pin the broker and the load generator to cores of their own (`taskset -c 0`, `taskset -c 1`), and use a release build of both.";
 
 #[derive(Args)]
 struct RunArguments {
-    /// Run only the loads on one queue, three times, in about ten minutes.
+    /// Test the benchmark itself: run each scenario once for a few seconds, on Warren unless --products says otherwise.
     #[arg(long)]
-    quick: bool,
-    /// Test the benchmark itself: run each kind of load on Warren for a second.
-    #[arg(long, conflicts_with_all = ["quick", "only", "repeats", "publish"])]
     smoke_test: bool,
-    /// Run only scenarios with these names, or whose names contain these texts.
+    /// Run only these scenarios.
     #[arg(long, value_delimiter = ',')]
-    only: Vec<String>,
-    /// Number of runs of each scenario, instead of the default for its group.
+    only: Vec<Scenario>,
+    /// Measure only these brokers. The default is all, but LavinMQ only if it is in PATH or with --publish.
+    #[arg(long, value_delimiter = ',')]
+    products: Vec<Product>,
+    /// Number of runs of each scenario on each broker. The default is 3.
     #[arg(long)]
-    repeats: Option<u32>,
-    /// Omit the repeats that would end after this number of minutes. Each scenario still runs once.
+    rounds: Option<u32>,
+    /// Keep the runs that the raw results already contain, and add the missing ones. To repeat a run, delete its line.
     #[arg(long)]
-    minutes: Option<u32>,
-    /// Measure only Warren.
-    #[arg(long)]
-    alone: bool,
-    /// Distribution of the CPUs.
-    #[arg(long, value_enum, default_value = "split")]
-    cores: Sharing,
+    resume: bool,
     /// Path of Warren's binary. The default is a build of this checkout with the profile `release`, or `dist` with --publish.
-    #[arg(long, conflicts_with = "publish")]
-    warren: Option<PathBuf>,
-    /// Directory for results, and for the brokers' data during the run.
-    #[arg(long, default_value_os_t = target_directory().join("bench"))]
-    results: PathBuf,
-    /// Write docs/benchmarks.md and its chart.
     #[arg(long)]
+    warren: Option<PathBuf>,
+    /// Directory for the brokers' data, and for the results unless --publish is given.
+    #[arg(long, default_value_os_t = target_directory().join("bench"))]
+    directory: PathBuf,
+    /// Write the raw results, the page and the chart to docs/.
+    #[arg(long, conflicts_with_all = ["smoke_test", "warren"])]
     publish: bool,
 }
 
-#[derive(Args)]
-struct LoadArguments {
-    /// Port of the broker on this machine.
-    #[arg(long, default_value_t = 5672)]
-    port: u16,
-    /// Process number of the broker, to print its CPU time for each message.
-    #[arg(long)]
-    pid: Option<u32>,
-    /// Data directory of the broker, to print the bytes that its disk wrote for each message.
-    #[arg(long)]
-    data: Option<PathBuf>,
-    /// Print the results as JSON.
-    #[arg(long)]
-    json: bool,
-    #[command(flatten)]
-    load: Load,
+/// A run that is still to be done.
+#[derive(Debug, Clone, Copy, PartialEq)]
+struct Planned {
+    round: u32,
+    scenario: Scenario,
+    product: Product,
 }
 
-fn main() -> Result<ExitCode> {
-    match Arguments::parse().command {
-        Command::Load(arguments) => load(&arguments).map(|()| ExitCode::SUCCESS),
-        Command::Run(arguments) => run(&arguments),
-    }
-}
-
-fn run(arguments: &RunArguments) -> Result<ExitCode> {
-    let scenarios = choose(arguments)?;
-    if !sandbox::is_inside() {
-        // Downloads must finish before this process enters its network namespace.
-        prepare(arguments, &scenarios)?;
-        return Err(sandbox::enter());
-    }
-    sandbox::enable_loopback()?;
-    let begin = Instant::now();
-    let (installation, perf_test) = prepare(arguments, &scenarios)?;
-    let version = perf_test
-        .as_ref()
-        .map(|perf_test| perf_test.version.clone());
-    std::fs::create_dir_all(&installation.data).context("create the data directory")?;
-    let machine = Machine::describe(&installation, version)?;
-    let mut products = vec![Product::Warren];
-    if arguments.has_peers() {
-        products.push(Product::RabbitMq);
-        products.extend(installation.lavinmq.as_ref().map(|_| Product::LavinMq));
-        products.extend(installation.nats.as_ref().map(|_| Product::Nats));
-    }
-    let mut bench = Bench::new(
-        installation,
-        perf_test,
-        scenarios,
-        products,
-        arguments.plan(),
-    )?;
-    bench.run()?;
-    let Bench {
-        scenarios,
-        samples,
-        limits,
-        failures,
-        ..
-    } = bench;
-    let report = Report::new(machine, scenarios, samples, limits, failures);
-    write(&report, arguments)?;
-    eprintln!(
-        "measured in {:.0} s; results are in {}",
-        begin.elapsed().as_secs_f64(),
-        arguments.results.display()
-    );
-    // The failure of another broker is a result.
-    let has_failed = report
-        .failures
-        .iter()
-        .any(|failure| failure.product == Product::Warren);
-    Ok(if has_failed {
-        ExitCode::FAILURE
-    } else {
-        ExitCode::SUCCESS
-    })
-}
-
-impl RunArguments {
-    /// Returns whether the run measures other brokers than Warren.
-    fn has_peers(&self) -> bool {
-        !self.alone && !self.smoke_test
-    }
-
-    /// Number of runs of each group.
-    fn plan(&self) -> run::Repeats {
-        run::Repeats {
-            all: self.repeats,
-            quick: self.quick,
-            smoke_test: self.smoke_test,
-            time_limit: self
-                .minutes
-                .map(|minutes| Duration::from_mins(minutes.into())),
+fn main() -> Result<()> {
+    match Arguments::parse().action {
+        Action::Run(arguments) => run(&arguments),
+        Action::Report { directory } => write_report(&directory),
+        Action::Load { port, load } => {
+            let outcome = load::run(&Endpoint::plain(port), &load)?;
+            Ok(writeln!(
+                std::io::stdout(),
+                "{}",
+                serde_json::to_string(&outcome)?
+            )?)
         }
     }
 }
 
-fn choose(arguments: &RunArguments) -> Result<Vec<Scenario>> {
-    if arguments.smoke_test {
-        return Ok(scenario::smoke_test());
-    }
-    let is_quick = |scenario: &Scenario| match scenario.group {
-        Group::OneQueue => true,
-        Group::PerfTest => scenario.name.contains("-16") || scenario.name.contains("-1024"),
-        _ => false,
-    };
-    let mut scenarios = scenario::all();
-    scenarios.retain(|scenario| !arguments.quick || is_quick(scenario));
-    let names = scenarios
-        .iter()
-        .map(|scenario| scenario.name)
-        .collect::<Vec<_>>()
-        .join(", ");
-    scenarios.retain(|scenario| scenario::is_chosen(scenario.name, &arguments.only));
-    let run = if arguments.quick {
-        "a quick run"
+fn run(arguments: &RunArguments) -> Result<()> {
+    let directory = if arguments.publish {
+        workspace().join("docs")
     } else {
-        "a run"
+        arguments.directory.clone()
     };
-    ensure!(
-        !scenarios.is_empty(),
-        "unknown scenario in {run}; choose from: {names}"
-    );
-    Ok(scenarios)
+    let path = directory.join(RESULTS);
+    let mut runs = arguments.earlier_runs(&path)?;
+    let plan = arguments.plan(&runs);
+    let installation = arguments.install(&plan)?;
+    // Downloads had to finish first, because the sandbox has no network.
+    if !sandbox::is_inside() {
+        return Err(sandbox::enter());
+    }
+    sandbox::enable_loopback()?;
+    raise_file_limit()?;
+    std::fs::create_dir_all(installation.certificates()).context("create the data directory")?;
+    certificates::write(&installation.certificates())?;
+    installation.cores.pin_load()?;
+
+    let versions = installation.versions()?;
+    let machine = installation.machine()?;
+    for (position, planned) in plan.iter().enumerate() {
+        let Planned {
+            round,
+            scenario,
+            product,
+        } = *planned;
+        eprintln!(
+            "Round {round}, {scenario}, {product} ({} runs and about {:.0} minutes left)",
+            plan.len() - position,
+            arguments.estimate(&plan[position..], &runs) / 60.0
+        );
+        let parameters = scenario.parameters(arguments.smoke_test);
+        let started = line_of(Command::new("date").args(["--utc", "+%FT%TZ"]))?;
+        let begin = Instant::now();
+        let times = MachineTime::now()?;
+        let (values, failure) =
+            match measure::measure(&installation, scenario, product, &parameters) {
+                Ok(values) => (values, None),
+                Err(error) => (results::Values::new(), Some(format!("{error:#}"))),
+            };
+        match &failure {
+            None => eprintln!("  {values:.2?}"),
+            Some(failure) => eprintln!("  failed: {failure}"),
+        }
+        let perf_test = installation.perf_test.as_ref();
+        let run = Run {
+            scenario,
+            product,
+            round,
+            values,
+            failure,
+            parameters,
+            started,
+            duration: begin.elapsed().as_secs_f64(),
+            steal_percent: MachineTime::now()?.steal_percent_since(times),
+            version: versions[&product].clone(),
+            generator: perf_test
+                .filter(|_| scenario == Scenario::PerfTest)
+                .map(|perf_test| format!("PerfTest {}", perf_test.version)),
+            machine: machine.clone(),
+            is_smoke_test: arguments.smoke_test,
+        };
+        results::append(&path, &run).with_context(|| format!("write {}", path.display()))?;
+        runs.push(run);
+    }
+    write_report(&directory)?;
+    // The failure of another broker is a result.
+    for run in runs.iter().filter(|run| run.product == Product::Warren) {
+        let has_lost = run.values.get(&Metric::LostMessages) > Some(&0.0);
+        ensure!(
+            run.failure.is_none() && !has_lost,
+            "Warren failed the scenario '{}'.",
+            run.scenario
+        );
+    }
+    Ok(())
 }
 
-fn prepare(
-    arguments: &RunArguments,
-    scenarios: &[Scenario],
-) -> Result<(Installation, Option<PerfTest>)> {
-    install_missing(&[
-        ("ip", "iproute2"),
-        ("unshare", "util-linux"),
-        ("taskset", "util-linux"),
-    ])?;
-    if scenarios.iter().any(Scenario::needs_network_volume) {
-        NetworkVolume::prepare()?;
+impl RunArguments {
+    /// Returns the runs to resume from, or removes them. Published results are too expensive to remove implicitly.
+    fn earlier_runs(&self, path: &Path) -> Result<Vec<Run>> {
+        if !path.exists() {
+            return Ok(Vec::new());
+        }
+        if self.resume {
+            let runs = results::read(path)?;
+            ensure!(
+                runs.iter().all(|run| run.is_smoke_test == self.smoke_test),
+                "A smoke test and a measurement can't share {}.",
+                path.display()
+            );
+            return Ok(runs);
+        }
+        ensure!(
+            !self.publish,
+            "{} exists. Add --resume to complete it, or delete it to measure again.",
+            path.display()
+        );
+        std::fs::remove_file(path).with_context(|| format!("remove {}", path.display()))?;
+        Ok(Vec::new())
     }
-    let is_judged = scenarios
-        .iter()
-        .any(|scenario| scenario.group == Group::PerfTest);
-    let perf_test = is_judged.then(PerfTest::prepare).transpose()?;
-    let has_nats = arguments.has_peers()
-        && scenarios
+
+    /// Returns the runs that `done` lacks. The brokers take turns in each scenario, and a different one goes first in each
+    /// round, so that changes in the machine's speed affect them all.
+    fn plan(&self, done: &[Run]) -> Vec<Planned> {
+        let mut products = self.products.clone();
+        if products.is_empty() {
+            products = Product::ALL.to_vec();
+            products.retain(|product| match product {
+                Product::Warren => true,
+                _ if self.smoke_test => false,
+                Product::LavinMq => self.publish || is_installed("lavinmq"),
+                _ => true,
+            });
+        }
+        let scenarios = match &self.only[..] {
+            [] => Scenario::value_variants(),
+            only => only,
+        };
+        let mut plan = Vec::new();
+        for round in 1..=self.rounds.unwrap_or(if self.smoke_test { 1 } else { 3 }) {
+            for &scenario in scenarios {
+                for &product in &products {
+                    let is_done = done.iter().any(|run| {
+                        (run.round, run.scenario, run.product) == (round, scenario, product)
+                    });
+                    if scenario.includes(product) && !is_done {
+                        plan.push(Planned {
+                            round,
+                            scenario,
+                            product,
+                        });
+                    }
+                }
+            }
+            products.rotate_left(1);
+        }
+        plan
+    }
+
+    /// Estimates the seconds that `plan` takes, from earlier rounds if there are any.
+    fn estimate(&self, plan: &[Planned], done: &[Run]) -> f64 {
+        let seconds = |&Planned {
+                           scenario, product, ..
+                       }: &Planned| {
+            let is_same = |run: &&Run| (run.scenario, run.product) == (scenario, product);
+            match done.iter().rfind(is_same) {
+                Some(run) => run.duration,
+                None => scenario.estimate(product, &scenario.parameters(self.smoke_test)),
+            }
+        };
+        plan.iter().map(seconds).sum()
+    }
+
+    fn install(&self, plan: &[Planned]) -> Result<Installation> {
+        let warren = match &self.warren {
+            Some(warren) => warren.clone(),
+            None if self.publish => Release::broker_program(Profile::Dist)?,
+            None => Release::broker_program(Profile::Release)?,
+        };
+        let products: Vec<_> = plan.iter().map(|planned| planned.product).collect();
+        let needs_perf_test = plan
             .iter()
-            .any(|scenario| scenario.includes(Product::Nats));
-    let profile = if arguments.publish {
-        Profile::Dist
-    } else {
-        Profile::Release
-    };
-    let installation = Installation {
-        warren: arguments
-            .warren
-            .clone()
-            .map_or_else(|| Release::broker_program(profile), Ok)?,
-        rabbitmq: Chroot::of_rabbitmq()?,
-        lavinmq: find_installed("lavinmq"),
-        nats: has_nats.then(Nats::prepare).transpose()?,
-        data: arguments.results.join("data"),
-        cores: Cores::shared_out(arguments.cores)?,
-    };
-    Ok((installation, perf_test))
+            .any(|planned| planned.scenario == Scenario::PerfTest);
+        Installation::prepare(
+            warren,
+            &products,
+            needs_perf_test,
+            self.directory.join("data"),
+        )
+    }
 }
 
-fn write(report: &Report, arguments: &RunArguments) -> Result<()> {
-    let keep = |path: &Path, text: &str| {
-        std::fs::write(path, text).with_context(|| format!("write {}", path.display()))
-    };
-    let lines = report.lines();
-    let chart = plot::chart(report);
-    let page = report.page();
-    keep(
-        &arguments.results.join("results.json"),
-        &serde_json::to_string_pretty(report)?,
-    )?;
-    keep(&arguments.results.join("benchmarks.svg"), &chart)?;
-    keep(&arguments.results.join("benchmarks.md"), &page)?;
-    if arguments.publish {
-        keep(&workspace().join("docs/benchmarks.svg"), &chart)?;
-        keep(&workspace().join("docs/benchmarks.md"), &page)?;
-    }
-    let mut out = std::io::stdout().lock();
-    if !arguments.quick {
-        writeln!(out, "{}", report.tables())?;
-    }
-    write!(out, "{lines}")?;
-    for failure in &report.failures {
-        let product = failure.product.name();
-        writeln!(
-            out,
-            "failed: {product} {}: {}",
-            failure.scenario, failure.reason
-        )?;
+fn write_report(directory: &Path) -> Result<()> {
+    let runs = results::read(&directory.join(RESULTS))?;
+    for (name, text) in [
+        ("benchmarks.svg", plot::chart(&runs)?),
+        ("benchmarks.md", report::page(&runs)?),
+    ] {
+        let path = directory.join(name);
+        std::fs::write(&path, text).with_context(|| format!("write {}", path.display()))?;
+        eprintln!("Wrote {}", path.display());
     }
     Ok(())
-}
-
-fn load(arguments: &LoadArguments) -> Result<()> {
-    let LoadArguments {
-        port,
-        pid,
-        data,
-        json,
-        load,
-    } = arguments;
-    let address = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), *port);
-    let disk = data.as_deref().map(Disk::under).transpose()?.flatten();
-    let written = || disk.as_ref().map(Disk::written).transpose();
-    let mut edges = Vec::new();
-    let before = written()?;
-    let outcome = load::run(address, load, |_: Edge| {
-        edges.extend(pid.map(processor_time).transpose()?);
-        Ok(())
-    })?;
-    let mut out = std::io::stdout().lock();
-    if *json {
-        writeln!(out, "{}", serde_json::to_string(&outcome)?)?;
-        return Ok(());
-    }
-    write!(out, "{}", describe(&outcome))?;
-    if let [begin, end] = edges[..] {
-        let used = (end - begin) * 1e6 / (outcome.rate() * outcome.seconds);
-        writeln!(out, "broker     {used:.2} µs of CPU time per message")?;
-    }
-    if let Some((before, after)) = before.zip(written()?) {
-        let each = after.saturating_sub(before) as f64 / outcome.verified as f64;
-        writeln!(
-            out,
-            "disk       {each:.0} bytes written per message, by all processes"
-        )?;
-    }
-    Ok(())
-}
-
-fn describe(outcome: &Outcome) -> String {
-    let Outcome {
-        seconds,
-        published,
-        consumed,
-        verified,
-        confirm_latency,
-        delivery_latency,
-    } = outcome;
-    let rate = |count: &u64| *count as f64 / seconds;
-    let latency = |what: &str, latency: &Option<Latency>| {
-        latency.map_or(String::new(), |Latency { p50, p95, p99, p999, max }| {
-            format!("{what:<10} p50 {p50:.0}  p95 {p95:.0}  p99 {p99:.0}  p99.9 {p999:.0}  max {max:.0} µs\n")
-        })
-    };
-    format!(
-        "published  {:.0}/s\nconsumed   {:.0}/s\n{}{}measured   {seconds:.2} s; {verified} messages in all, all received\n",
-        rate(published),
-        rate(consumed),
-        latency("confirm", confirm_latency),
-        latency("delivery", delivery_latency),
-    )
 }

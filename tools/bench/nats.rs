@@ -1,15 +1,14 @@
 //! NATS JetStream: its server, and a load generator that uses its official Go client.
 
-use std::io::{BufRead, BufReader};
-use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use warren_testkit::command::output_of;
 use warren_testkit::machine::programs::Programs;
 
-use crate::load::{Edge, Load, Outcome};
+use crate::broker::PORT;
+use crate::load::{Load, Outcome};
 
 /// Port at which the first server of a cluster accepts the others.
 const ROUTE_PORT: u16 = 6222;
@@ -37,19 +36,12 @@ impl Nats {
         })
     }
 
-    /// Writes the configuration of one of `servers` into `data`, and returns the command that runs it. Clients reach the
-    /// first server at `first_port`.
+    /// Writes the configuration of one of `servers` into `data`, and returns the command that runs it.
     ///
     /// # Errors
     /// The file cannot be written.
-    pub(crate) fn server(
-        &self,
-        data: &Path,
-        first_port: u16,
-        server: u16,
-        servers: u16,
-    ) -> Result<Command> {
-        let port = first_port + server;
+    pub(crate) fn server(&self, data: &Path, server: u16, servers: u16) -> Result<Command> {
+        let port = PORT + server;
         // The load generator derives the address of a stream's leader from its name.
         let mut config = format!(
             "server_name: \"{port}\"\nlisten: 127.0.0.1:{port}\n\
@@ -72,50 +64,22 @@ impl Nats {
         Ok(command)
     }
 
-    /// Runs a load with one producer and one consumer on a stream with `replicas`. Calls `probe` at the beginning and the
-    /// end of the measurement.
+    /// Runs a load with one consumer on a stream with `replicas`.
     ///
     /// # Errors
     /// The server rejects a request, or a message is lost, duplicate, out of order or unconfirmed.
-    pub(crate) fn run(
-        &self,
-        address: SocketAddr,
-        replicas: u16,
-        load: &Load,
-        mut probe: impl FnMut(Edge) -> Result<()>,
-    ) -> Result<Outcome> {
-        let mut generator = Command::new(self.programs.path("nats-load"))
-            .args([
-                format!("-address={address}"),
-                format!("-replicas={replicas}"),
-                format!("-size={}", load.size),
-                format!("-window={}", load.window),
-                format!("-ack={}", load.ack),
-                format!("-prefetch={}", load.prefetch),
-                format!("-rate={}", load.rate),
-                format!("-warm-up={}s", load.warm_up),
-                format!("-duration={}s", load.seconds),
-            ])
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .context("start nats-load")?;
-        let printed = generator.stdout.take().context("read from nats-load")?;
-        let mut outcome = String::new();
-        for line in BufReader::new(printed).lines() {
-            let line = line.context("read from nats-load")?;
-            match line.as_str() {
-                "begin" => probe(Edge::Begin)?,
-                "end" => probe(Edge::End)?,
-                _ => outcome = line,
-            }
-        }
-        let ended = generator.wait_with_output().context("wait for nats-load")?;
-        ensure!(
-            ended.status.success(),
-            "nats-load failed: {}",
-            String::from_utf8_lossy(&ended.stderr).trim()
-        );
-        serde_json::from_str(&outcome).context("read the outcome of nats-load")
+    pub(crate) fn run(&self, replicas: u16, load: &Load) -> Result<Outcome> {
+        let printed = output_of(Command::new(self.programs.path("nats-load")).args([
+            format!("-address=127.0.0.1:{PORT}"),
+            format!("-replicas={replicas}"),
+            format!("-size={}", load.size),
+            format!("-window={}", load.window),
+            format!("-ack={}", load.ack),
+            format!("-prefetch={}", load.prefetch),
+            format!("-rate={}", load.rate.unwrap_or(0)),
+            format!("-warm-up={}s", load.warm_up),
+            format!("-duration={}s", load.seconds),
+        ]))?;
+        serde_json::from_str(&printed).context("read the outcome of nats-load")
     }
 }

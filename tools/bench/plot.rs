@@ -1,134 +1,145 @@
-//! The chart of a report: bars, as SVG text.
+//! The chart `benchmarks.svg`: a panel for each main result, with Warren and its strongest rival.
+//!
+//! Every axis is linear and starts at zero. A bar is the median, and a dot is a run.
 
 use std::fmt::Write;
 
-use crate::product::Product;
-use crate::report::{Report, grouped};
-use crate::sample::{Metric, Spread};
+use anyhow::Result;
 
-const WIDTH: f64 = 860.0;
-const LABEL_WIDTH: f64 = 250.0;
-const BAR_WIDTH: f64 = 430.0;
-const BAR_HEIGHT: f64 = 15.0;
-const ROW_HEIGHT: f64 = 48.0;
-const TOP: f64 = 64.0;
-const WARREN: &str = "#0f766e";
-const RABBITMQ: &str = "#f59e0b";
+use crate::report::{Comparison, Series, number, whole};
+use crate::results::{Metric, Run};
+use crate::scenario::Scenario;
 
-/// Rows of the chart: a scenario, its metric, and its label. Larger values are better.
-const BARS: [(&str, Metric, &str); 9] = [
-    ("transient-16", Metric::Rate, "Transient, 16 B"),
-    ("transient-1024", Metric::Rate, "Transient, 1 KiB"),
-    ("persistent-16", Metric::Rate, "Persistent, confirmed, 16 B"),
-    (
-        "persistent-1024",
-        Metric::Rate,
-        "Persistent, confirmed, 1 KiB",
-    ),
-    (
-        "perftest-persistent-1024",
-        Metric::Rate,
-        "The same, by PerfTest",
-    ),
-    ("window-1", Metric::Rate, "Persistent, one at a time"),
-    ("fan-out", Metric::Rate, "Fan-out 1 → 10, 256 B"),
-    ("ten-by-ten", Metric::Rate, "10 producers, 10 consumers"),
-    ("backlog", Metric::DrainRate, "Drain of 1,000,000 × 1 KiB"),
+/// The results in the chart. The choice is fixed, so that it doesn't depend on who wins.
+const PANELS: [(Scenario, Metric); 10] = [
+    (Scenario::Throughput, Metric::MessagesPerSecond),
+    (Scenario::PerfTest, Metric::MessagesPerSecond),
+    (Scenario::Tls, Metric::MessagesPerSecond),
+    (Scenario::Workers, Metric::MessagesPerSecond),
+    (Scenario::Latency, Metric::DeliveryP999Ms),
+    (Scenario::ColdBacklog, Metric::MemoryMb),
+    (Scenario::ColdBacklog, Metric::FirstMessageSeconds),
+    (Scenario::ColdBacklog, Metric::DrainPerSecond),
+    (Scenario::ClusterThroughput, Metric::MessagesPerSecond),
+    (Scenario::Failover, Metric::ConfirmPauseSeconds),
 ];
 
-/// Draws a pair of bars for each scenario that ran on both brokers. Each pair has its own scale, to
-/// show the ratio.
-pub(crate) fn chart(report: &Report) -> String {
-    let mut rows = String::new();
-    let mut y = TOP;
-    for (scenario, metric, label) in BARS {
-        let Some(row) = report.row(scenario, metric) else {
-            continue;
-        };
-        let of = |product| row.values.get(&product).copied();
-        let (Some(warren), Some(rabbitmq)) = (of(Product::Warren), of(Product::RabbitMq)) else {
-            continue;
-        };
-        let scale = BAR_WIDTH / warren.max.max(rabbitmq.max);
-        let middle = y + BAR_HEIGHT + 5.0;
-        let _ = writeln!(
-            rows,
-            r#"<text x="{}" y="{middle}" text-anchor="end">{label}</text>"#,
-            LABEL_WIDTH - 12.0
-        );
-        rows += &bar(
-            y,
-            scale,
-            WARREN,
-            warren,
-            &format!(
-                "{}/s · {:.1} ×",
-                grouped(warren.median),
-                row.ratio(Product::RabbitMq).unwrap_or(1.0)
-            ),
-        );
-        rows += &bar(
-            y + BAR_HEIGHT + 2.0,
-            scale,
-            RABBITMQ,
-            rabbitmq,
-            &format!("{}/s", grouped(rabbitmq.median)),
-        );
-        y += ROW_HEIGHT;
+const PANEL_WIDTH: usize = 410;
+const PANEL_HEIGHT: usize = 122;
+const MARGIN: usize = 20;
+/// Height of the legend above the panels.
+const TOP: usize = 48;
+/// Position of zero in a panel, and length of the axis.
+const AXIS_START: f64 = 72.0;
+const AXIS_LEN: f64 = 246.0;
+
+/// The chart has its own background, because a page's theme can differ from the one that the browser prefers.
+const STYLE: &str = "text{font:13px system-ui,sans-serif;fill:#1f2328}.title{font-weight:600}.note{font-size:11px;fill:#59636e}\
+    .back{fill:#fff}.grid{stroke:#d1d9e0}.warren{fill:#6aa9f0}.rival{fill:#b7bfc8}circle{fill:#1f2328}\
+    @media(prefers-color-scheme:dark){text,circle{fill:#f0f6fc}.note{fill:#9198a1}\
+    .back{fill:#0d1117}.grid{stroke:#3d444d}.warren{fill:#1f6feb}.rival{fill:#59636e}}";
+
+/// Returns the chart.
+///
+/// # Errors
+/// Never, in practice: it only writes to a string.
+pub(crate) fn chart(runs: &[Run]) -> Result<String> {
+    let comparisons = Comparison::all(runs);
+    let panels: Vec<_> = comparisons
+        .iter()
+        .filter(|comparison| PANELS.contains(&(comparison.scenario, comparison.metric)))
+        .filter_map(|comparison| Some((comparison, comparison.duel()?)))
+        .collect();
+    let width = MARGIN + 2 * PANEL_WIDTH;
+    let height = TOP + panels.len().div_ceil(2) * PANEL_HEIGHT;
+    let mut svg = format!(
+        r#"<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" viewBox="0 0 {width} {height}">
+<style>{STYLE}</style>
+<rect class="back" width="{width}" height="{height}" rx="6"/>
+<text x="{MARGIN}" y="26">Warren and the strongest rival that we measured in each test. Bars are medians, and dots are single runs.</text>
+"#
+    );
+    for (position, (comparison, (warren, rival))) in panels.into_iter().enumerate() {
+        let x = MARGIN + position % 2 * PANEL_WIDTH;
+        let y = TOP + position / 2 * PANEL_HEIGHT;
+        writeln!(svg, r#"<g transform="translate({x} {y})">"#)?;
+        panel(&mut svg, comparison, warren, rival)?;
+        writeln!(svg, "</g>")?;
     }
-    let machine = &report.machine;
-    let note = escaped(&format!(
-        "{}, {} UTC; one node each, alone; medians",
-        machine.processor, machine.date
-    ));
-    let height = y + 24.0;
-    format!(
-        r##"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" font-family="system-ui, sans-serif" font-size="13" fill="#1f2937">
-<rect width="100%" height="100%" fill="#ffffff"/>
-<text x="20" y="28" font-size="17" font-weight="600">Messages per second</text>
-<rect x="{LABEL_WIDTH}" y="17" width="12" height="12" fill="{WARREN}"/><text x="{}" y="28">Warren</text>
-<rect x="{}" y="17" width="12" height="12" fill="{RABBITMQ}"/><text x="{}" y="28">RabbitMQ ({})</text>
-{rows}<text x="20" y="{}" font-size="11" fill="#6b7280">{note}</text>
-</svg>
-"##,
-        LABEL_WIDTH + 18.0,
-        LABEL_WIDTH + 90.0,
-        LABEL_WIDTH + 108.0,
-        escaped(version(&machine.rabbitmq)),
-        y + 8.0,
-    )
+    Ok(svg + "</svg>\n")
 }
 
-/// A bar with a thin line from the minimum to the maximum.
-fn bar(y: f64, scale: f64, colour: &str, value: Spread, label: &str) -> String {
-    let Spread { median, min, max } = value;
-    let length = (median * scale).max(1.0);
-    let middle = y + BAR_HEIGHT / 2.0;
-    let from = LABEL_WIDTH + min * scale;
-    let to = LABEL_WIDTH + max * scale;
-    format!(
-        r##"<rect x="{LABEL_WIDTH}" y="{y}" width="{length:.1}" height="{BAR_HEIGHT}" rx="2" fill="{colour}"/>
-<line x1="{from:.1}" x2="{to:.1}" y1="{middle}" y2="{middle}" stroke="#111827" stroke-opacity="0.5"/>
-<text x="{:.1}" y="{}" font-size="12">{label}</text>
-"##,
-        LABEL_WIDTH + length.max(max * scale) + 6.0,
-        middle + 4.0,
-    )
+fn panel(svg: &mut String, comparison: &Comparison, warren: &Series, rival: &Series) -> Result<()> {
+    let better = if comparison.is_higher_better() {
+        "higher"
+    } else {
+        "lower"
+    };
+    writeln!(
+        svg,
+        r#"<text class="title" y="12">{}</text>"#,
+        comparison.title
+    )?;
+    writeln!(
+        svg,
+        r#"<text class="note" y="28">{}, {better} is better</text>"#,
+        comparison.table
+    )?;
+
+    let values = warren.values.iter().chain(&rival.values);
+    let (step, steps) = ticks(values.copied().fold(f64::EPSILON, f64::max));
+    let x_of = |value: f64| AXIS_START + AXIS_LEN * value / (step * f64::from(steps));
+    for tick in 0..=steps {
+        let value = step * f64::from(tick);
+        let x = x_of(value);
+        let label = if step >= 1.0 {
+            whole(value as u64)
+        } else {
+            ((value * 1e6).round() / 1e6).to_string()
+        };
+        writeln!(svg, r#"<path class="grid" d="M{x:.1} 36v52"/>"#)?;
+        writeln!(
+            svg,
+            r#"<text class="note" x="{x:.1}" y="101" text-anchor="middle">{label}</text>"#
+        )?;
+    }
+    for (series, class, y) in [(warren, "warren", 40.0), (rival, "rival", 65.0)] {
+        let median = series.median();
+        let length = x_of(median) - AXIS_START;
+        let baseline = y + 14.0;
+        writeln!(svg, r#"<text y="{baseline}">{}</text>"#, series.product)?;
+        writeln!(
+            svg,
+            r#"<rect class="{class}" x="{AXIS_START}" y="{y}" width="{length:.1}" height="19"/>"#
+        )?;
+        // Each dot has its own height, so that equal runs don't hide each other.
+        let spacing = 19.0 / (series.values.len() + 1) as f64;
+        for (value, place) in series.values.iter().zip(1_u32..) {
+            let dot = y + spacing * f64::from(place);
+            writeln!(
+                svg,
+                r#"<circle cx="{:.1}" cy="{dot:.1}" r="2.2"/>"#,
+                x_of(*value)
+            )?;
+        }
+        let x = AXIS_START + AXIS_LEN + 10.0;
+        writeln!(
+            svg,
+            r#"<text x="{x}" y="{baseline}">{}</text>"#,
+            number(median)
+        )?;
+    }
+    Ok(())
 }
 
-fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
-}
-
-/// The version of RabbitMQ in a list of packages and versions.
-fn version(packages: &str) -> &str {
-    let behind = packages
-        .split("rabbitmq-server ")
-        .nth(1)
-        .unwrap_or_default();
-    behind.split(',').next().unwrap_or_default()
+/// Returns a round distance between ticks, and the number of such steps, at most four, that covers `largest`.
+fn ticks(largest: f64) -> (f64, u32) {
+    let magnitude = 10_f64.powf((largest / 4.0).log10().floor());
+    let mut steps = [1.0, 2.0, 5.0].into_iter().map(|factor| factor * magnitude);
+    let step = steps
+        .find(|step| step * 4.0 >= largest)
+        .unwrap_or(10.0 * magnitude);
+    (step, (largest / step).ceil() as u32)
 }
 
 #[cfg(test)]
@@ -136,7 +147,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_in_the_chart_is_escaped() {
-        assert_eq!(escaped("2 × <CPU> & more"), "2 × &lt;CPU&gt; &amp; more");
+    fn axis_covers_the_largest_value_in_round_steps() {
+        assert_eq!(ticks(89_004.0), (50_000.0, 2));
+        assert_eq!(ticks(400.0), (100.0, 4));
+        assert_eq!(ticks(21.0), (10.0, 3));
     }
 }

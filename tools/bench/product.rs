@@ -1,42 +1,33 @@
 //! The compared brokers.
 
-use serde::Serialize;
+use std::fmt;
 
-/// A compared broker.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
+
+/// A compared broker, in the order of the page's columns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[value(rename_all = "lower")]
 pub(crate) enum Product {
-    /// Warren.
     Warren,
-    /// RabbitMQ.
-    RabbitMq,
-    /// LavinMQ, if it is installed.
     LavinMq,
-    /// NATS JetStream.
+    RabbitMq,
     Nats,
 }
 
 impl Product {
-    /// Brokers with which Warren is compared.
-    pub(crate) const PEERS: [Self; 3] = [Self::RabbitMq, Self::LavinMq, Self::Nats];
+    /// All brokers.
+    pub(crate) const ALL: [Self; 4] = [Self::Warren, Self::LavinMq, Self::RabbitMq, Self::Nats];
+}
 
-    /// Name for scripts.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Warren => "warren",
-            Self::RabbitMq => "rabbitmq",
-            Self::LavinMq => "lavinmq",
-            Self::Nats => "nats",
-        }
-    }
-
-    /// Name for readers.
-    pub(crate) fn title(self) -> &'static str {
-        match self {
+impl fmt::Display for Product {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
             Self::Warren => "Warren",
-            Self::RabbitMq => "RabbitMQ",
             Self::LavinMq => "LavinMQ",
+            Self::RabbitMq => "RabbitMQ",
             Self::Nats => "NATS",
-        }
+        })
     }
 }

@@ -1,99 +1,20 @@
 //! Resource usage of processes and disks, from proc(5) and sysfs.
 
-use std::fs::File;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, Result};
-use rustix::fs::{major, minor, syncfs};
+use rustix::fs::{major, minor};
 use rustix::param::clock_ticks_per_second;
 
-/// Bytes of a sector in the kernel's statistics, independent of the disk's sector size.
-const SECTOR_LEN: u64 = 512;
-
-/// Positions of the read and the written sectors among the counters of a disk.
-const READ_SECTORS: usize = 2;
-const WRITTEN_SECTORS: usize = 6;
-
-/// The disk of a directory.
-///
-/// Only the disk's counters are exact. Those of a process count dirtied memory, which is up to a
-/// megabyte for one byte if the file system uses large folios.
-#[derive(Debug)]
-pub(crate) struct Disk {
-    directory: File,
-    /// Directory of the disk or partition in sysfs.
-    sysfs: PathBuf,
-}
-
-impl Disk {
-    /// Finds the disk of `directory`. Returns `None` for file systems in memory or on several disks.
-    ///
-    /// # Errors
-    /// The directory does not exist.
-    pub(crate) fn under(directory: &Path) -> Result<Option<Self>> {
-        let file =
-            File::open(directory).with_context(|| format!("open {}", directory.display()))?;
-        let device = file
-            .metadata()
-            .context("find the disk of a directory")?
-            .dev();
-        let sysfs = PathBuf::from(format!(
-            "/sys/dev/block/{}:{}",
-            major(device),
-            minor(device)
-        ));
-        Ok(sysfs.exists().then_some(Self {
-            directory: file,
-            sysfs,
-        }))
-    }
-
-    /// Bytes that all processes have written to the disk, after a sync.
-    ///
-    /// # Errors
-    /// The sync fails.
-    pub(crate) fn written(&self) -> Result<u64> {
-        self.sync()?;
-        self.bytes(WRITTEN_SECTORS)
-    }
-
-    /// Bytes that all processes have read from the disk.
-    ///
-    /// # Errors
-    /// The counters cannot be read.
-    pub(crate) fn read(&self) -> Result<u64> {
-        self.bytes(READ_SECTORS)
-    }
-
-    /// Writes all changes of the file system to the disk.
-    ///
-    /// # Errors
-    /// The disk fails.
-    pub(crate) fn sync(&self) -> Result<()> {
-        syncfs(&self.directory).context("sync the disk")
-    }
-
-    /// `<major>:<minor>` of the whole disk, because control groups cannot throttle a partition.
-    ///
-    /// # Errors
-    /// The number cannot be read.
-    pub(crate) fn device(&self) -> Result<String> {
-        let is_partition = self.sysfs.join("partition").exists();
-        let path = self.sysfs.join(if is_partition { "../dev" } else { "dev" });
-        let device = std::fs::read_to_string(path).context("read the number of a disk")?;
-        Ok(device.trim().to_owned())
-    }
-
-    fn bytes(&self, position: usize) -> Result<u64> {
-        let counters = std::fs::read_to_string(self.sysfs.join("stat"))
-            .context("read the counters of a disk")?;
-        let sectors: Option<u64> = counters
-            .split_whitespace()
-            .nth(position)
-            .and_then(|sectors| sectors.parse().ok());
-        Ok(sectors.context("the disk does not count its sectors")? * SECTOR_LEN)
-    }
+/// Bytes that all processes have read from the disk of `directory`. `None` for file systems in memory or on several disks.
+pub(crate) fn bytes_read(directory: &Path) -> Option<u64> {
+    let device = directory.metadata().ok()?.dev();
+    let path = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
+    let counters = std::fs::read_to_string(path).ok()?;
+    // The third counter is in sectors, which here always have 512 bytes.
+    let sectors: u64 = counters.split_whitespace().nth(2)?.parse().ok()?;
+    Some(sectors * 512)
 }
 
 /// Seconds of CPU time that these processes have used together, in user and kernel mode.
@@ -104,11 +25,7 @@ pub(crate) fn processor_times(pids: &[u32]) -> Result<f64> {
     pids.iter().map(|pid| processor_time(*pid)).sum()
 }
 
-/// Seconds of CPU time that a process has used, in user and kernel mode.
-///
-/// # Errors
-/// The process does not exist.
-pub(crate) fn processor_time(pid: u32) -> Result<f64> {
+fn processor_time(pid: u32) -> Result<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))
         .context("read the CPU time of a process")?;
     Ok(ticks(&stat).context("a process has CPU times")? as f64 / clock_ticks_per_second() as f64)
@@ -119,15 +36,9 @@ pub(crate) fn processor_time(pid: u32) -> Result<f64> {
 /// # Errors
 /// The process does not exist.
 pub(crate) fn resident(pid: u32) -> Result<u64> {
-    memory(pid, "VmRSS:")
-}
-
-/// Resident memory of a process in bytes, without the files that it maps, such as its program.
-///
-/// # Errors
-/// The process does not exist.
-pub(crate) fn anonymous(pid: u32) -> Result<u64> {
-    memory(pid, "RssAnon:")
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))
+        .context("read the memory of a process")?;
+    Ok(field(&status, "VmRSS:").context("a process occupies memory")? * 1024)
 }
 
 /// Numbers of all visible processes with this name.
@@ -178,15 +89,6 @@ impl MachineTime {
     }
 }
 
-/// The one-minute load average.
-pub(crate) fn load_average() -> f64 {
-    let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
-    text.split_whitespace()
-        .next()
-        .and_then(|number| number.parse().ok())
-        .unwrap_or_default()
-}
-
 /// The user and system times in a line of `/proc/<pid>/stat`. The program's name may contain any
 /// character, and the last parenthesis ends it.
 fn ticks(stat: &str) -> Option<u64> {
@@ -194,13 +96,8 @@ fn ticks(stat: &str) -> Option<u64> {
     Some(fields.next()?.parse::<u64>().ok()? + fields.next()?.parse::<u64>().ok()?)
 }
 
-fn memory(pid: u32, name: &str) -> Result<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))
-        .context("read the memory of a process")?;
-    Ok(field(&status, name).context("a process occupies memory")? * 1024)
-}
-
-fn field(text: &str, name: &str) -> Option<u64> {
+/// The number after `name` in a file such as `/proc/meminfo`.
+pub(crate) fn field(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_whitespace().next()?.parse().ok()
 }

@@ -1,171 +1,126 @@
 //! A connection that consumes.
 
 use std::io::Write;
-use std::net::TcpStream;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use hdrhistogram::Histogram;
 use warren_amqp::{ToServer, basic};
 
-use super::frames::{
-    BODY, Frames, HEADER, METHOD, RawFrame, ReadResult, fail_if_closed, number_at,
-};
+use super::endpoint::{Endpoint, Stream};
+use super::frames::{BODY, Frames, HEADER, METHOD, fail_if_closed, number_at};
 use super::message::Stamp;
-use super::stage::{Counter, Stage, now};
+use super::{Load, Progress, QUEUE, histogram, now};
 
 /// Class and method number of `basic.deliver`: 60, 60.
 const DELIVER: [u8; 4] = [0, 60, 0, 60];
-/// Limit of producers, so that an invalid body cannot allocate much memory.
-const PRODUCERS_MAX: usize = 1 << 16;
+/// Time after which an idle consumer checks whether the load is over.
+const IDLE: Duration = Duration::from_millis(100);
 
 /// A connected consumer.
-#[derive(Debug)]
 pub(super) struct Consumer {
-    pub(super) stream: TcpStream,
-    pub(super) frames: Frames,
-    /// Number of deliveries for each acknowledgement, or 0 without acknowledgements.
-    pub(super) ack: u64,
+    stream: Box<dyn Stream>,
+    frames: Frames,
+    /// Number of deliveries for each acknowledgement.
+    ack: u64,
 }
 
-/// Results of a consumer.
-#[derive(Debug)]
-pub(super) struct Consumed {
-    /// Sum of the messages' identities.
-    pub(super) checksum: u64,
-    /// Nanoseconds from sending to delivery during the measurement.
-    pub(super) latency: Histogram<u64>,
-}
-
-/// State of a running consumer.
-struct Run<'a> {
-    stage: &'a Stage,
-    arrival: u64,
-    delivery_tag: u64,
-    /// Missing bytes of the body, or `None` before the content header.
-    missing: Option<u64>,
+/// The delivery whose frames are arriving.
+#[derive(Default)]
+struct Delivery {
+    tag: u64,
+    /// Bytes of the body that are still to come.
+    missing: u64,
     stamp: Option<Stamp>,
-    /// Number of the newest message of each producer.
-    newest: Vec<u64>,
-    messages: u64,
-    consumed: Consumed,
 }
 
 impl Consumer {
-    /// Reads deliveries until `stage` reports that the queues are empty.
-    ///
-    /// # Errors
-    /// The broker closes the connection or cancels the consumer, or messages of a producer are
-    /// duplicate or out of order.
-    pub(super) fn run(mut self, stage: &Stage, done: &Counter) -> Result<(Self, Consumed)> {
-        let consumed = Consumed {
-            checksum: 0,
-            latency: super::histogram(),
+    /// Connects and subscribes the consumers of `load`.
+    pub(super) fn connect_all(endpoint: &Endpoint, load: &Load) -> Result<Vec<Self>> {
+        let connect = |_| {
+            let (mut connection, socket) = endpoint.connect()?;
+            connection.consume(QUEUE, false, load.prefetch)?;
+            socket.set_read_timeout(Some(IDLE))?;
+            let (stream, received) = connection.into_parts();
+            Ok(Self {
+                stream,
+                frames: Frames::new(&received),
+                ack: load.ack,
+            })
         };
-        let mut run = Run {
-            stage,
-            arrival: 0,
-            delivery_tag: 0,
-            missing: None,
-            stamp: None,
-            newest: Vec::new(),
-            messages: 0,
-            consumed,
-        };
-        let mut acknowledged = 0;
-        while !stage.is_drained() {
-            let filled = self.frames.wait(&self.stream)?;
-            run.arrival = now();
-            let before = run.messages;
-            while let Some(frame) = self.frames.next()? {
-                run.take(frame)?;
-                if self.ack > 0
-                    && run.delivery_tag >= acknowledged + self.ack
-                    && run.missing.is_none()
-                {
-                    acknowledged = self.acknowledge(run.delivery_tag)?;
-                }
-            }
-            // Acknowledges the remaining deliveries when the queue is idle.
-            if filled == ReadResult::Empty
-                && self.ack > 0
-                && run.delivery_tag > acknowledged
-                && run.missing.is_none()
-            {
-                acknowledged = self.acknowledge(run.delivery_tag)?;
-            }
-            done.add(run.messages - before);
-            stage.consumed(run.messages - before);
-        }
-        Ok((self, run.consumed))
+        (0..load.consumers).map(connect).collect()
     }
 
-    fn acknowledge(&mut self, delivery_tag: u64) -> Result<u64> {
+    /// Reads deliveries until the load is over. Returns their latencies.
+    ///
+    /// # Errors
+    /// The broker closes the connection or cancels the consumer, or a message is duplicate or out of order.
+    pub(super) fn run(mut self, progress: &Progress) -> Result<Histogram<u64>> {
+        let mut latency = histogram();
+        let mut delivery = Delivery::default();
+        let mut newest = 0;
+        while !progress.is_over.load(Ordering::Relaxed) {
+            let arrival = now();
+            while let Some(frame) = self.frames.next()? {
+                let Some(stamp) = delivery.take(frame.kind, frame.payload)? else {
+                    continue;
+                };
+                ensure!(
+                    stamp.number > newest,
+                    "message {} came after {newest}",
+                    stamp.number
+                );
+                newest = stamp.number;
+                progress.first_delivery.get_or_init(Instant::now);
+                progress.record(&mut latency, stamp.due, arrival);
+                progress.checksum.fetch_add(newest, Ordering::Relaxed);
+                progress.consumed.fetch_add(1, Ordering::Relaxed);
+                if delivery.tag.is_multiple_of(self.ack) {
+                    self.acknowledge(delivery.tag)?;
+                }
+            }
+            self.frames.wait(&mut self.stream)?;
+        }
+        Ok(latency)
+    }
+
+    fn acknowledge(&mut self, delivery_tag: u64) -> Result<()> {
         let mut bytes = Vec::with_capacity(32);
         ToServer::BasicAck(basic::Ack {
             delivery_tag,
-            multiple: true,
+            multiple: self.ack > 1,
         })
         .encode(1, &mut bytes);
         self.stream
             .write_all(&bytes)
-            .context("send an acknowledgement")?;
-        Ok(delivery_tag)
+            .context("send an acknowledgement")
     }
 }
 
-impl Run<'_> {
-    fn take(&mut self, frame: RawFrame<'_>) -> Result<()> {
-        match frame.kind {
-            METHOD if frame.payload.starts_with(&DELIVER) => {
+impl Delivery {
+    /// Handles a frame. Returns the message's stamp if this was its last frame.
+    fn take(&mut self, kind: u8, payload: &[u8]) -> Result<Option<Stamp>> {
+        match kind {
+            METHOD if payload.starts_with(&DELIVER) => {
                 // The consumer's tag, a short string, precedes the delivery tag.
-                let at = 5 + usize::from(frame.payload.get(4).copied().unwrap_or_default());
-                self.delivery_tag =
-                    number_at(frame.payload, at).context("a delivery without a tag")?;
-                self.missing = Some(0);
+                let at = 5 + usize::from(payload.get(4).copied().unwrap_or_default());
+                self.tag = number_at(payload, at).context("a delivery without a tag")?;
             }
-            METHOD => fail_if_closed(frame.payload)?,
-            HEADER => {
-                self.missing =
-                    Some(number_at(frame.payload, 4).context("a header without a body size")?)
-            }
+            METHOD => fail_if_closed(payload)?,
+            HEADER => self.missing = number_at(payload, 4).context("a header without a size")?,
             BODY => {
                 if self.stamp.is_none() {
-                    self.stamp = Some(Stamp::read(frame.payload)?);
+                    self.stamp = Some(Stamp::read(payload)?);
                 }
-                let left = self
-                    .missing
-                    .and_then(|missing| missing.checked_sub(frame.payload.len() as u64));
-                self.missing = Some(left.context("a body is longer than its header says")?);
-                if self.missing == Some(0) {
-                    self.message()?;
+                let left = self.missing.checked_sub(payload.len() as u64);
+                self.missing = left.context("a body is longer than its header says")?;
+                if self.missing == 0 {
+                    return Ok(self.stamp.take());
                 }
             }
             _ => {}
         }
-        Ok(())
-    }
-
-    fn message(&mut self) -> Result<()> {
-        self.missing = None;
-        let stamp = self.stamp.take().context("a message without a stamp")?;
-        let producer = stamp.producer as usize;
-        ensure!(producer < PRODUCERS_MAX, "a body without a valid stamp");
-        if producer >= self.newest.len() {
-            self.newest.resize(producer + 1, 0);
-        }
-        let newest = std::mem::replace(&mut self.newest[producer], stamp.number);
-        ensure!(
-            newest < stamp.number,
-            "message {} of producer {producer} came after {newest}",
-            stamp.number
-        );
-        self.messages += 1;
-        self.consumed.checksum = self.consumed.checksum.wrapping_add(stamp.identity());
-        if self.stage.is_measuring() {
-            self.consumed
-                .latency
-                .saturating_record(self.arrival.saturating_sub(stamp.sent));
-        }
-        Ok(())
+        Ok(None)
     }
 }

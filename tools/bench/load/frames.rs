@@ -1,10 +1,8 @@
 //! Splits received bytes into frames without copying. Decodes only fields that a load needs.
 
 use std::io::{ErrorKind, Read};
-use std::net::TcpStream;
 
 use anyhow::{Context, Result, bail, ensure};
-use rustix::net::{RecvFlags, recv};
 use warren_amqp::{ToClient, connection, limits};
 
 /// Frame types (AMQP 0-9-1, 2.3.5).
@@ -39,8 +37,8 @@ pub(super) struct RawFrame<'a> {
 pub(super) enum ReadResult {
     /// The read returned bytes.
     Data,
-    /// The read timed out, or the socket has no data.
-    Empty,
+    /// No bytes arrived within the socket's timeout.
+    TimedOut,
 }
 
 impl Frames {
@@ -59,21 +57,19 @@ impl Frames {
     ///
     /// # Errors
     /// The connection is lost.
-    pub(super) fn wait(&mut self, mut stream: &TcpStream) -> Result<ReadResult> {
-        self.compact_buffer();
-        let received = stream.read(&mut self.buffer[self.end..]);
-        self.record_read(received)
-    }
-
-    /// Reads available bytes without waiting.
-    ///
-    /// # Errors
-    /// The connection is lost.
-    pub(super) fn read_available(&mut self, stream: &TcpStream) -> Result<ReadResult> {
-        self.compact_buffer();
-        let received =
-            recv(stream, &mut self.buffer[self.end..], RecvFlags::DONTWAIT).map(|(len, _)| len);
-        self.record_read(received.map_err(std::io::Error::from))
+    pub(super) fn wait(&mut self, stream: &mut impl Read) -> Result<ReadResult> {
+        self.buffer.copy_within(self.start..self.end, 0);
+        self.end -= self.start;
+        self.start = 0;
+        match stream.read(&mut self.buffer[self.end..]) {
+            Ok(0) => bail!("the broker closed the connection"),
+            Ok(len) => {
+                self.end += len;
+                Ok(ReadResult::Data)
+            }
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(ReadResult::TimedOut),
+            Err(error) => Err(error).context("receive from the broker"),
+        }
     }
 
     /// Returns the next complete frame.
@@ -102,33 +98,6 @@ impl Frames {
             kind: head[0],
             payload: &frame[HEAD_LEN..size + HEAD_LEN],
         }))
-    }
-
-    fn compact_buffer(&mut self) {
-        if self.start == self.end {
-            self.start = 0;
-            self.end = 0;
-        } else if self.start > 0 {
-            self.buffer.copy_within(self.start..self.end, 0);
-            self.end -= self.start;
-            self.start = 0;
-        }
-    }
-
-    fn record_read(&mut self, received: std::io::Result<usize>) -> Result<ReadResult> {
-        match received {
-            Ok(0) => bail!("the broker closed the connection"),
-            Ok(len) => {
-                self.end += len;
-                Ok(ReadResult::Data)
-            }
-            Err(error)
-                if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
-            {
-                Ok(ReadResult::Empty)
-            }
-            Err(error) => Err(error).context("receive from the broker"),
-        }
     }
 }
 

@@ -1,32 +1,28 @@
 //! Messages of a load, encoded once and stamped with a number and a time before each send.
 //!
-//! A body begins with two big-endian numbers of eight bytes: the message's number and the time of
-//! sending.
+//! A body begins with two big-endian numbers of eight bytes: the message's number and the time at which it was due.
 
 use anyhow::{Context, Result, ensure};
 use warren_amqp::content::{encode_body_frames, encode_header};
 use warren_amqp::{BasicProperties, ToServer};
-use warren_testkit::connection::to_exchange;
+use warren_testkit::connection::to_queue;
 
+use super::QUEUE;
 use super::frames::number_at;
 
 /// Length of a stamp, and minimum length of a body.
-pub(crate) const SIZE_MIN: usize = 16;
+const SIZE_MIN: usize = 16;
 /// Maximum length of one write to the socket, unless a single message is longer.
 const BATCH_LEN: usize = 64 << 10;
 const FRAME_MAX: u32 = 131_072;
-/// Position of the producer's number in a message's number, in bits.
-const PRODUCER_SHIFT: u32 = 40;
 
 /// Number and time of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Stamp {
-    /// Number of the producer, below 2^24 and unique in the process.
-    pub(super) producer: u64,
-    /// Number of the message, from 1 for each producer.
-    pub(super) number: u64,
-    /// Time of sending in nanoseconds of the monotonic clock.
-    pub(super) sent: u64,
+pub(crate) struct Stamp {
+    /// Number of the message, from 1.
+    pub(crate) number: u64,
+    /// Time at which the message was due, in nanoseconds of the monotonic clock.
+    pub(crate) due: u64,
 }
 
 /// Consecutive encoded publishes.
@@ -43,47 +39,37 @@ impl Stamp {
     ///
     /// # Errors
     /// The body is too short.
-    pub(super) fn read(body: &[u8]) -> Result<Self> {
-        let (number, sent) = number_at(body, 0)
+    pub(crate) fn read(body: &[u8]) -> Result<Self> {
+        let (number, due) = number_at(body, 0)
             .zip(number_at(body, 8))
             .context("a body without a stamp")?;
-        Ok(Self {
-            producer: number >> PRODUCER_SHIFT,
-            number: number & ((1 << PRODUCER_SHIFT) - 1),
-            sent,
-        })
+        Ok(Self { number, due })
     }
 
-    /// A number for the checksums of publishers and consumers, which must be equal at the end.
-    pub(super) fn identity(self) -> u64 {
-        self.producer << PRODUCER_SHIFT | self.number
+    /// Writes the stamp at the beginning of a body, which must be long enough.
+    pub(crate) fn write(self, body: &mut [u8]) {
+        body[..8].copy_from_slice(&self.number.to_be_bytes());
+        body[8..16].copy_from_slice(&self.due.to_be_bytes());
     }
 }
 
 impl Batch {
-    /// Encodes publishes with bodies of `size` bytes.
+    /// Encodes persistent publishes with bodies of `size` bytes.
     ///
     /// # Errors
     /// The body is too short for a stamp.
-    pub(super) fn new(
-        exchange: &str,
-        routing_key: &str,
-        size: usize,
-        persistent: bool,
-    ) -> Result<Self> {
+    pub(super) fn new(size: usize) -> Result<Self> {
         ensure!(
             size >= SIZE_MIN,
             "a body has at least {SIZE_MIN} bytes, for its number and the time it was sent"
         );
         let mut message = Vec::new();
-        let publish = to_exchange(exchange, routing_key);
-        ToServer::BasicPublish(publish).encode(1, &mut message);
-        let delivery_mode = Some(if persistent { 2 } else { 1 });
+        ToServer::BasicPublish(to_queue(QUEUE)).encode(1, &mut message);
         encode_header(
             1,
             size as u64,
             &BasicProperties {
-                delivery_mode,
+                delivery_mode: Some(2),
                 ..BasicProperties::default()
             },
             &mut message,
@@ -106,8 +92,7 @@ impl Batch {
     /// Writes the stamp of the message at `position`.
     pub(super) fn stamp(&mut self, position: u64, stamp: Stamp) {
         let at = position as usize * self.message_len + self.body_at;
-        self.bytes[at..at + 8].copy_from_slice(&stamp.identity().to_be_bytes());
-        self.bytes[at + 8..at + 16].copy_from_slice(&stamp.sent.to_be_bytes());
+        stamp.write(&mut self.bytes[at..]);
     }
 
     /// Bytes of the first `count` messages.
@@ -124,11 +109,10 @@ mod tests {
 
     #[test]
     fn each_message_of_a_batch_has_its_stamp() {
-        let mut batch = Batch::new("", "queue", 20, true).unwrap();
+        let mut batch = Batch::new(20).unwrap();
         let stamps = [5, 6].map(|number| Stamp {
-            producer: 3,
             number,
-            sent: number * 1000,
+            due: number * 1000,
         });
         for (position, stamp) in (0..).zip(stamps) {
             batch.stamp(position, stamp);
@@ -147,7 +131,7 @@ mod tests {
 
     #[test]
     fn body_too_short_for_a_stamp_is_rejected() {
-        assert!(Batch::new("", "queue", 15, false).is_err());
+        assert!(Batch::new(15).is_err());
         assert!(Stamp::read(&[0; 15]).is_err());
     }
 }

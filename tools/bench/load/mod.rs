@@ -1,677 +1,317 @@
-//! A load generator that sends many messages with little CPU time.
+//! A load generator that sends many persistent, confirmed messages through one quorum queue with little CPU time.
 //!
-//! Each producer and each consumer is a thread with its own connection. Producers send frames that
-//! were encoded once, in large writes. Consumers read only frame headers and the stamp in each
-//! body. The load is the same for every broker.
+//! The producer and each consumer is a thread with its own connection. The producer sends frames that were encoded once,
+//! in large writes. Consumers read only frame headers and the stamp in each body. The load is the same for every broker.
 //!
-//! The generator checks all messages. Consumers must receive each published message once and in the
-//! producer's order. With confirms, the broker must confirm each message.
+//! [`run`] publishes and consumes at the same time. [`fill`] builds a backlog, and [`drain`] consumes it. They fail unless
+//! every message is confirmed, and is delivered once and in order.
 
 mod consumer;
+mod endpoint;
 mod frames;
 mod message;
 mod producer;
-mod stage;
 
-use std::net::{SocketAddr, TcpStream};
-use std::sync::Arc;
-use std::thread::JoinHandle;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::{ScopedJoinHandle, scope, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use clap::{Args, ValueEnum};
-use consumer::{Consumed, Consumer};
-use frames::Frames;
+use clap::Args;
+use consumer::Consumer;
+pub(crate) use endpoint::Endpoint;
 use hdrhistogram::Histogram;
-use message::Batch;
-use producer::{Producer, Published};
+pub(crate) use message::Stamp;
+use producer::{Goal, Producer};
+use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
-use stage::{Counter, Stage};
-use warren_amqp::{Table, TableBuilder, ToClient, ToServer, basic, connection, exchange, queue};
-use warren_testkit::connection::Connection;
 
-/// Interval at which waiting threads check whether the load is over.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Time without progress after which missing messages count as lost, and a producer as blocked.
-const TIMEOUT: Duration = Duration::from_secs(30);
-/// Stack size of the threads, which only copy bytes.
-const STACK_LEN: usize = 128 << 10;
-const EXCHANGE: &str = "bench";
-const QUEUE_PREFIX: &str = "bench";
+/// Name of the queue.
+pub(crate) const QUEUE: &str = "bench";
+/// Time without progress after which a load fails.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval at which threads check each other's counters.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Parameters of a load.
-#[derive(Debug, Clone, PartialEq, Args, Serialize)]
+#[derive(Debug, Clone, Copy, Args, Serialize, Deserialize)]
 pub(crate) struct Load {
     /// Length of a body in bytes, at least 16.
-    #[arg(long, default_value_t = message::SIZE_MIN)]
+    #[arg(long, default_value_t = Self::USUAL.size)]
     pub(crate) size: usize,
-    /// Publish with delivery mode 2.
-    #[arg(long)]
-    pub(crate) persistent: bool,
-    /// `x-queue-type` of the queues. The default sets no argument.
-    #[arg(long)]
-    pub(crate) queue_type: Option<QueueType>,
-    /// Declare non-durable queues.
-    #[arg(long)]
-    pub(crate) transient_queue: bool,
-    /// Limit of unconfirmed messages of each producer. 0 disables confirms.
-    #[arg(long, default_value_t = 0)]
+    /// Limit of unconfirmed messages.
+    #[arg(long, default_value_t = Self::USUAL.window)]
     pub(crate) window: u64,
-    /// Number of deliveries for each acknowledgement. 0 consumes without acknowledgements.
-    #[arg(long, default_value_t = 0)]
-    pub(crate) ack: u64,
-    /// Prefetch count of consumers. 0 is no limit.
-    #[arg(long, default_value_t = 0)]
-    pub(crate) prefetch: u16,
-    /// Number of connections that publish.
-    #[arg(long, default_value_t = 1)]
-    pub(crate) producers: u64,
     /// Number of connections that consume.
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, default_value_t = Self::USUAL.consumers)]
     pub(crate) consumers: u64,
-    /// Number of queues, which producers and consumers use in turn.
-    #[arg(long, default_value_t = 1)]
-    pub(crate) queues: u64,
-    /// Beginning of the names of the queues.
-    #[arg(long, default_value = QUEUE_PREFIX)]
-    pub(crate) queue_prefix: String,
-    /// Publish to a fanout exchange with bindings to all queues, instead of to one queue.
+    /// Prefetch count of each consumer.
+    #[arg(long, default_value_t = Self::USUAL.prefetch)]
+    pub(crate) prefetch: u16,
+    /// Number of deliveries for each acknowledgement.
+    #[arg(long, default_value_t = Self::USUAL.ack)]
+    pub(crate) ack: u64,
+    /// Publish this many messages per second, and measure latency. The default is as fast as possible.
     #[arg(long)]
-    pub(crate) fanout: bool,
-    /// Limit of deliveries in flight, at which producers wait for consumers. 0 is no limit.
-    #[arg(long, default_value_t = 0)]
-    pub(crate) in_flight: u64,
-    /// Messages per second of all producers together. 0 is the maximum rate.
-    #[arg(long, default_value_t = 0)]
-    pub(crate) rate: u64,
-    /// Seconds of warm-up before the measurement.
-    #[arg(long, default_value_t = 2.0)]
-    pub(crate) warm_up: f64,
+    pub(crate) rate: Option<u64>,
+    /// Seconds of warm-up.
+    #[arg(long, default_value_t = Self::USUAL.warm_up)]
+    pub(crate) warm_up: u64,
     /// Seconds of the measurement.
-    #[arg(long, default_value_t = 8.0)]
-    pub(crate) seconds: f64,
-    /// Publish this number of messages without a warm-up, instead of for a time. Without producers,
-    /// consume this number.
-    #[arg(long, default_value_t = 0)]
-    pub(crate) count: u64,
-    /// Keep the queues and their messages for another load.
-    #[arg(long)]
-    pub(crate) keep: bool,
-}
-
-/// Type of a queue, as in RabbitMQ's queue arguments.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum QueueType {
-    /// A queue on one node.
-    Classic,
-    /// A replicated queue, which confirms after a sync.
-    Quorum,
-}
-
-/// Results of a load.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Outcome {
-    /// Seconds of the measurement.
-    pub(crate) seconds: f64,
-    /// Messages published during the measurement. With confirms, only confirmed messages.
-    pub(crate) published: u64,
-    /// Messages that consumers received during the measurement.
-    pub(crate) consumed: u64,
-    /// Messages published in total, with warm-up. Consumers received all of them.
-    pub(crate) verified: u64,
-    /// Time from sending to confirm.
-    pub(crate) confirm_latency: Option<Latency>,
-    /// Time from sending to delivery.
-    pub(crate) delivery_latency: Option<Latency>,
-}
-
-/// Quantiles of durations, in microseconds.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Latency {
-    /// Median.
-    pub(crate) p50: f64,
-    /// 95th percentile.
-    pub(crate) p95: f64,
-    /// 99th percentile.
-    pub(crate) p99: f64,
-    /// 99.9th percentile.
-    pub(crate) p999: f64,
-    /// Maximum.
-    pub(crate) max: f64,
-}
-
-/// Beginning or end of the measurement.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Edge {
-    /// The measurement begins.
-    Begin,
-    /// The measurement ends.
-    End,
-}
-
-impl Default for Load {
-    fn default() -> Self {
-        Self {
-            size: message::SIZE_MIN,
-            persistent: false,
-            queue_type: None,
-            transient_queue: false,
-            window: 0,
-            ack: 0,
-            prefetch: 0,
-            producers: 1,
-            consumers: 1,
-            queues: 1,
-            queue_prefix: QUEUE_PREFIX.to_owned(),
-            fanout: false,
-            in_flight: 0,
-            rate: 0,
-            warm_up: 2.0,
-            seconds: 8.0,
-            count: 0,
-            keep: false,
-        }
-    }
-}
-
-impl Outcome {
-    /// Messages per second: received ones, or published ones if the load has no consumers.
-    pub(crate) fn rate(&self) -> f64 {
-        (if self.consumed > 0 {
-            self.consumed
-        } else {
-            self.published
-        }) as f64
-            / self.seconds
-    }
-}
-
-impl Latency {
-    fn of(histogram: &Histogram<u64>) -> Option<Self> {
-        let at = |quantile| histogram.value_at_quantile(quantile) as f64 / 1e3;
-        (!histogram.is_empty()).then(|| Self {
-            p50: at(0.5),
-            p95: at(0.95),
-            p99: at(0.99),
-            p999: at(0.999),
-            max: histogram.max() as f64 / 1e3,
-        })
-    }
-}
-
-/// Runs `load` on the broker at `address`. Calls `probe` at the beginning and the end of the
-/// measurement.
-///
-/// # Errors
-/// The broker rejects a request, or a message is lost, duplicate, out of order or unconfirmed.
-pub(crate) fn run(
-    address: SocketAddr,
-    load: &Load,
-    mut probe: impl FnMut(Edge) -> Result<()>,
-) -> Result<Outcome> {
-    load.check()?;
-    let mut control = Connection::with_channel(address)?;
-    load.declare(&mut control)?;
-    let mut threads = LoadThreads::start(address, load)?;
-    let (began, before) = match load.count {
-        0 => {
-            std::thread::sleep(Duration::from_secs_f64(load.warm_up));
-            threads.stage.measure();
-            (Instant::now(), threads.totals())
-        }
-        _ => (threads.started, (0, 0)),
-    };
-    probe(Edge::Begin)?;
-    if load.count == 0 {
-        std::thread::sleep(Duration::from_secs_f64(load.seconds));
-    } else {
-        threads.wait_for_count(load)?;
-    }
-    let seconds = began.elapsed().as_secs_f64();
-    let after = threads.totals();
-    probe(Edge::End)?;
-    threads.stage.end();
-    let Finished {
-        messages,
-        confirm_latency,
-        delivery_latency,
-        connections,
-    } = threads.finish(load)?;
-    // A closed socket could discard the last messages of a producer without confirms.
-    if load.consumers == 0 {
-        load.wait_until_ready(&mut control, load.deliveries(messages))?;
-    }
-    for connection in connections {
-        close(&connection);
-    }
-    load.clean_up(&mut control)?;
-    Ok(Outcome {
-        seconds,
-        published: after.0 - before.0,
-        consumed: after.1 - before.1,
-        verified: messages,
-        confirm_latency,
-        delivery_latency,
-    })
-}
-
-/// A histogram of nanoseconds, from a microsecond to ten minutes, with three significant digits.
-pub(crate) fn histogram() -> Histogram<u64> {
-    Histogram::new_with_bounds(1_000, 600_000_000_000, 3)
-        .expect("the bounds are in order and the digits below 6")
+    #[arg(long, default_value_t = Self::USUAL.seconds)]
+    pub(crate) seconds: u64,
 }
 
 impl Load {
-    /// The part of the load that fills the queues.
-    pub(crate) fn without_consumers(&self) -> Self {
-        Self {
-            consumers: 0,
-            keep: true,
-            ..self.clone()
-        }
-    }
+    /// The load that the scenarios vary.
+    pub(crate) const USUAL: Self = Self {
+        size: 1024,
+        window: 1000,
+        consumers: 1,
+        prefetch: 1000,
+        ack: 100,
+        rate: None,
+        warm_up: 4,
+        seconds: 10,
+    };
+}
 
-    /// The part of the load that drains the queues.
-    pub(crate) fn without_producers(&self) -> Self {
-        Self {
-            producers: 0,
-            window: 0,
-            ..self.clone()
-        }
-    }
+/// Results of a load, without its warm-up.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Outcome {
+    /// Confirms or deliveries per second, whichever is lower.
+    pub(crate) rate: f64,
+    /// Time from when a message was due until its confirm. `None` without a fixed rate.
+    pub(crate) confirm: Option<Latency>,
+    /// Time from when a message was due until its delivery. `None` without a fixed rate.
+    pub(crate) delivery: Option<Latency>,
+}
 
-    fn check(&self) -> Result<()> {
-        ensure!(
-            self.queues > 0 && self.producers + self.consumers > 0,
-            "a load needs queues, and producers or consumers"
-        );
-        ensure!(
-            self.producers > 0 || self.count > 0,
-            "a load without producers needs --count"
-        );
-        ensure!(
-            self.prefetch == 0 || self.ack <= u64::from(self.prefetch),
-            "a prefetch count of {} never reaches an acknowledgement of {} deliveries",
-            self.prefetch,
-            self.ack
-        );
-        ensure!(
-            self.in_flight == 0 || self.in_flight >= self.deliveries(1),
-            "a limit of {} deliveries in flight allows no message",
-            self.in_flight
-        );
-        ensure!(
-            self.consumers == 0 || self.consumers >= self.queues,
-            "some queues have no consumer"
-        );
-        Ok(())
-    }
+/// Quantiles of durations, in milliseconds.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Latency {
+    pub(crate) p50: f64,
+    pub(crate) p99: f64,
+    pub(crate) p999: f64,
+}
 
-    fn queue(&self, index: u64) -> String {
-        format!("{}-{}", self.queue_prefix, index % self.queues)
-    }
+/// Results of [`drain`].
+#[derive(Debug)]
+pub(crate) struct Drained {
+    /// Arrival of the first message.
+    pub(crate) first: Instant,
+    /// Messages per second from then on.
+    pub(crate) rate: f64,
+}
 
-    fn declare(&self, control: &mut Connection) -> Result<()> {
-        let arguments = TableBuilder::build(|table| match self.queue_type {
-            Some(QueueType::Classic) => _ = table.put("x-queue-type", "classic"),
-            Some(QueueType::Quorum) => _ = table.put("x-queue-type", "quorum"),
-            None => {}
-        });
-        if self.fanout {
-            control.declare_fanout(EXCHANGE, &[])?;
-        }
-        for index in 0..self.queues {
-            let name = self.queue(index);
-            let declare = queue::Declare {
-                queue: &name,
-                passive: false,
-                durable: !self.transient_queue,
-                exclusive: false,
-                auto_delete: false,
-                no_wait: false,
-                arguments: Table::new(&arguments),
-            };
-            control.send(1, ToServer::QueueDeclare(declare))?;
-            control
-                .expect(1, |method| matches!(method, ToClient::QueueDeclareOk(_)))
-                .context("declare a queue")?;
-            if self.fanout {
-                let arguments = Table::new(&[]);
-                let bind = queue::Bind {
-                    queue: &name,
-                    exchange: EXCHANGE,
-                    routing_key: "",
-                    no_wait: false,
-                    arguments,
-                };
-                control.send(1, ToServer::QueueBind(bind))?;
-                control
-                    .expect(1, |method| matches!(method, ToClient::QueueBindOk(_)))
-                    .context("bind a queue")?;
-            }
-        }
-        Ok(())
-    }
+/// State that the threads of a load share.
+#[derive(Debug, Default)]
+struct Progress {
+    confirmed: AtomicU64,
+    consumed: AtomicU64,
+    /// Sum of the numbers of the consumed messages.
+    checksum: AtomicU64,
+    first_delivery: OnceLock<Instant>,
+    /// Tells the consumers to stop.
+    is_over: AtomicBool,
+    /// Latency counts for all messages that are due from this time on, however late they arrive.
+    measured_from: Option<u64>,
+}
 
-    fn producer(&self, address: SocketAddr, index: u64) -> Result<Producer> {
-        let mut connection = Connection::with_channel(address)?;
-        if self.window > 0 {
-            connection.confirm_select()?;
-        }
-        let (stream, received) = connection.into_parts();
-        stream
-            .set_read_timeout(Some(POLL_INTERVAL))
-            .context("set a timeout")?;
-        let queue = self.queue(index);
-        let (exchange, routing_key) = if self.fanout {
-            (EXCHANGE, "")
-        } else {
-            ("", queue.as_str())
-        };
-        let share = self.count / self.producers + u64::from(index < self.count % self.producers);
-        let batch = Batch::new(exchange, routing_key, self.size, self.persistent)?;
-        // A producer that fills the whole capacity at once would make the others wait.
-        let fair = if self.in_flight == 0 {
-            u64::MAX
-        } else {
-            (self.in_flight / self.deliveries(self.producers)).max(1)
-        };
-        Ok(Producer {
-            stream,
-            frames: Frames::new(&received),
-            batch_max: batch.capacity().min(fair),
-            batch,
-            index,
-            window: self.window,
-            rate: (self.rate > 0).then(|| self.rate as f64 / self.producers as f64),
-            count: (self.count > 0).then_some(share),
-        })
-    }
-
-    fn consumer(&self, address: SocketAddr, index: u64) -> Result<Consumer> {
-        let mut connection = Connection::with_channel(address)?;
-        let qos = basic::Qos {
-            prefetch_size: 0,
-            prefetch_count: self.prefetch,
-            global: false,
-        };
-        connection.send(1, ToServer::BasicQos(qos))?;
-        connection.expect(1, |method| matches!(method, ToClient::BasicQosOk(_)))?;
-        let consume = basic::Consume {
-            queue: &self.queue(index),
-            consumer_tag: "c",
-            no_local: false,
-            no_ack: self.ack == 0,
-            exclusive: false,
-            no_wait: false,
-            arguments: Table::new(&[]),
-        };
-        connection.send(1, ToServer::BasicConsume(consume))?;
-        connection.expect(1, |method| matches!(method, ToClient::BasicConsumeOk(_)))?;
-        let (stream, received) = connection.into_parts();
-        stream
-            .set_read_timeout(Some(POLL_INTERVAL))
-            .context("set a timeout")?;
-        Ok(Consumer {
-            stream,
-            frames: Frames::new(&received),
-            ack: self.ack,
-        })
-    }
-
-    /// Number of deliveries of `published` messages.
-    fn deliveries(&self, published: u64) -> u64 {
-        published * if self.fanout { self.queues } else { 1 }
-    }
-
-    /// Deletes the queues, unless another load needs them.
-    fn clean_up(&self, control: &mut Connection) -> Result<()> {
-        if self.keep {
-            return Ok(());
-        }
-        for index in 0..self.queues {
-            let queue = self.queue(index);
-            let delete = queue::Delete {
-                queue: &queue,
-                if_unused: false,
-                if_empty: false,
-                no_wait: false,
-            };
-            control.send(1, ToServer::QueueDelete(delete))?;
-            control
-                .expect(1, |method| matches!(method, ToClient::QueueDeleteOk(_)))
-                .context("delete a queue")?;
-        }
-        if self.fanout {
-            let delete = exchange::Delete {
-                exchange: EXCHANGE,
-                if_unused: false,
-                no_wait: false,
-            };
-            control.send(1, ToServer::ExchangeDelete(delete))?;
-            control
-                .expect(1, |method| matches!(method, ToClient::ExchangeDeleteOk(_)))
-                .context("delete an exchange")?;
-        }
-        Ok(())
-    }
-
-    /// Waits until the queues hold `expected` messages, because a broker may update their lengths
-    /// later.
-    ///
-    /// # Errors
-    /// The queues hold another number for half a minute.
-    pub(crate) fn wait_until_ready(&self, control: &mut Connection, expected: u64) -> Result<()> {
+/// Publishes and consumes for the duration of `load`, and then deletes the queue.
+///
+/// # Errors
+/// The broker rejects a request, or a message is lost, duplicate, out of order or unconfirmed.
+pub(crate) fn run(endpoint: &Endpoint, load: &Load) -> Result<Outcome> {
+    ensure!(
+        load.consumers > 0 && (1..=u64::from(load.prefetch)).contains(&load.ack),
+        "A load needs a consumer, and --ack must be between 1 and --prefetch."
+    );
+    declare(endpoint)?;
+    let consumers = Consumer::connect_all(endpoint, load)?;
+    let producer = Producer::connect(endpoint, load)?;
+    let start = now();
+    let after = |seconds: u64| start + seconds * 1_000_000_000;
+    let duration = load.warm_up + load.seconds;
+    let goal = match load.rate {
+        Some(rate) => Goal::Schedule {
+            start,
+            rate,
+            count: rate * duration,
+        },
+        None => Goal::Sustain {
+            until: after(duration),
+        },
+    };
+    let progress = Progress {
+        measured_from: load.rate.map(|_| after(load.warm_up)),
+        ..Progress::default()
+    };
+    let outcome = scope(|scope| {
+        let progress = &progress;
+        let consumers: Vec<_> = consumers
+            .into_iter()
+            .map(|consumer| scope.spawn(move || consumer.run(progress)))
+            .collect();
+        let producer = scope.spawn(move || producer.run(goal, progress));
+        sleep(Duration::from_secs(load.warm_up));
         let begin = Instant::now();
-        loop {
-            let ready = self.ready(control)?;
-            if ready == expected {
-                return Ok(());
-            }
-            ensure!(
-                begin.elapsed() < TIMEOUT,
-                "{ready} of {expected} messages are queued"
-            );
-            std::thread::sleep(POLL_INTERVAL);
-        }
-    }
+        let before = progress.counts();
+        sleep(Duration::from_secs(load.seconds));
+        let after = progress.counts();
+        let messages = (after.0 - before.0).min(after.1 - before.1);
+        let rate = messages as f64 / begin.elapsed().as_secs_f64();
 
-    /// Number of messages in all queues.
-    fn ready(&self, control: &mut Connection) -> Result<u64> {
-        let mut ready = 0;
-        for index in 0..self.queues {
-            ready += u64::from(
-                control
-                    .declare_queue(&self.queue(index), !self.transient_queue, true)?
-                    .0,
-            );
-        }
-        Ok(ready)
-    }
-}
-
-/// Results after all threads have ended.
-struct Finished {
-    messages: u64,
-    confirm_latency: Option<Latency>,
-    delivery_latency: Option<Latency>,
-    /// The open connections of producers and consumers.
-    connections: Vec<TcpStream>,
-}
-
-/// The threads of a load.
-struct LoadThreads {
-    stage: Arc<Stage>,
-    published: Arc<[Counter]>,
-    consumed: Arc<[Counter]>,
-    producers: Vec<JoinHandle<Result<(Producer, Published)>>>,
-    consumers: Vec<JoinHandle<Result<(Consumer, Consumed)>>>,
-    started: Instant,
-}
-
-impl LoadThreads {
-    /// Connects all clients and then starts them.
-    fn start(address: SocketAddr, load: &Load) -> Result<Self> {
-        let consumers: Vec<_> = (0..load.consumers)
-            .map(|index| load.consumer(address, index))
-            .collect::<Result<_>>()?;
-        let producers: Vec<_> = (0..load.producers)
-            .map(|index| load.producer(address, index))
-            .collect::<Result<_>>()?;
-        let stage = Arc::new(Stage::new(load.in_flight, load.deliveries(1)));
-        let counters = |count| (0..count).map(|_| Counter::default()).collect();
-        let published: Arc<[Counter]> = counters(load.producers);
-        let consumed: Arc<[Counter]> = counters(load.consumers);
-        if load.count > 0 {
-            stage.measure();
-        }
-        let started = Instant::now();
-        let consumers = consumers.into_iter().enumerate().map(|(index, consumer)| {
-            let stage = stage.clone();
-            let counters = consumed.clone();
-            spawn(move || consumer.run(&stage, &counters[index]))
-        });
-        let consumers = consumers.collect::<Result<_>>()?;
-        let producers = producers.into_iter().enumerate().map(|(index, producer)| {
-            let stage = stage.clone();
-            let counters = published.clone();
-            spawn(move || producer.run(&stage, &counters[index]))
-        });
-        let producers = producers.collect::<Result<_>>()?;
-        Ok(Self {
-            stage,
-            published,
-            consumed,
-            producers,
-            consumers,
-            started,
+        // The consumers must be stopped even if the producer has failed, or the scope would never end.
+        let confirm = join(producer).context("the producer");
+        let delivery = progress.finish(consumers, progress.counts().0);
+        anyhow::Ok(Outcome {
+            rate,
+            confirm: Latency::of(&confirm?),
+            delivery: Latency::of(&delivery?),
         })
-    }
+    })?;
+    endpoint.connect()?.0.delete_queue(QUEUE)?;
+    Ok(outcome)
+}
 
-    /// Numbers of published and consumed messages so far.
-    fn totals(&self) -> (u64, u64) {
-        (Counter::sum(&self.published), Counter::sum(&self.consumed))
-    }
+/// Publishes messages with the numbers from 1 to `count`, and leaves them in the queue. Returns confirms per second.
+///
+/// # Errors
+/// The broker doesn't confirm them all.
+pub(crate) fn fill(endpoint: &Endpoint, load: &Load, count: u64) -> Result<f64> {
+    declare(endpoint)?;
+    let producer = Producer::connect(endpoint, load)?;
+    let begin = Instant::now();
+    producer.run(Goal::Fill { count }, &Progress::default())?;
+    Ok(count as f64 / begin.elapsed().as_secs_f64())
+}
 
-    /// Waits until the requested number of messages is published, and consumed if there are
-    /// consumers.
-    fn wait_for_count(&self, load: &Load) -> Result<()> {
-        if load.producers > 0 {
-            self.wait_for(&self.published, load.count)?;
-        }
-        if load.consumers > 0 {
-            self.wait_for(&self.consumed, load.deliveries(load.count))?;
-        }
-        Ok(())
-    }
+/// Consumes the messages of [`fill`] from a broker that may still be recovering its queue.
+///
+/// # Errors
+/// A message is lost, duplicate or out of order.
+pub(crate) fn drain(endpoint: &Endpoint, load: &Load, count: u64) -> Result<Drained> {
+    let consumers = reconnect(|| Consumer::connect_all(endpoint, load))?;
+    let progress = Progress::default();
+    scope(|scope| {
+        let consumers = consumers
+            .into_iter()
+            .map(|consumer| scope.spawn(|| consumer.run(&progress)));
+        let consumers: Vec<_> = consumers.collect();
+        progress.wait_for_deliveries(&consumers, count);
+        let end = Instant::now();
+        progress.finish(consumers, count)?;
+        let first = *progress.first_delivery.get().context("no delivery")?;
+        let rate = count as f64 / (end - first).as_secs_f64();
+        Ok(Drained { first, rate })
+    })
+}
 
-    fn wait_for(&self, counters: &[Counter], expected: u64) -> Result<()> {
-        let mut seen = 0;
-        let mut progress = Instant::now();
-        while seen < expected {
-            std::thread::sleep(Duration::from_millis(1));
-            let count = Counter::sum(counters);
-            if count > seen {
-                seen = count;
-                progress = Instant::now();
-            } else if progress.elapsed() > TIMEOUT || self.has_stopped() {
-                return Ok(());
-            }
+/// Repeats `attempt` until it succeeds, with pauses that are short enough not to distort a measurement.
+///
+/// # Errors
+/// It still fails after five minutes. Returns its last error.
+pub(crate) fn reconnect<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    let begin = Instant::now();
+    loop {
+        match attempt() {
+            Err(_) if begin.elapsed() < Duration::from_mins(5) => sleep(Duration::from_millis(5)),
+            result => return result,
         }
-        Ok(())
-    }
-
-    /// Returns whether no further progress is possible: a consumer has failed, or all threads have ended.
-    fn has_stopped(&self) -> bool {
-        if self.consumers.is_empty() {
-            return self.producers.iter().all(JoinHandle::is_finished);
-        }
-        self.consumers.iter().any(JoinHandle::is_finished)
-    }
-
-    /// Waits until all messages are published, confirmed and consumed, and compares the checksums.
-    fn finish(&mut self, load: &Load) -> Result<Finished> {
-        let mut messages = 0;
-        let mut sent = 0_u64;
-        let mut confirm = histogram();
-        let mut delivery = histogram();
-        let mut ends = Vec::new();
-        for producer in self.producers.drain(..) {
-            let (producer, published) = join(producer).context("a producer")?;
-            messages += published.messages;
-            sent = sent.wrapping_add(published.checksum);
-            confirm
-                .add(&published.confirm_latency)
-                .context("add up latencies")?;
-            ends.push(producer.stream);
-        }
-        if load.producers == 0 {
-            messages = load.count;
-        }
-        ensure!(
-            messages >= load.count,
-            "the broker accepted only {messages} of {} messages",
-            load.count
-        );
-        let expected = load.deliveries(messages);
-        if load.consumers > 0 {
-            self.wait_for(&self.consumed, expected)?;
-        }
-        self.stage.drained();
-        let mut got = 0_u64;
-        for consumer in self.consumers.drain(..) {
-            let (consumer, consumed) = join(consumer).context("a consumer")?;
-            got = got.wrapping_add(consumed.checksum);
-            delivery
-                .add(&consumed.latency)
-                .context("add up latencies")?;
-            ends.push(consumer.stream);
-        }
-        if load.consumers > 0 {
-            let consumed = self.totals().1;
-            ensure!(
-                consumed == expected,
-                "consumers received {consumed} of {expected} messages"
-            );
-            let factor = load.deliveries(1);
-            ensure!(
-                load.producers == 0 || got == sent.wrapping_mul(factor),
-                "consumers received other messages than producers sent"
-            );
-        }
-        Ok(Finished {
-            messages,
-            confirm_latency: Latency::of(&confirm),
-            delivery_latency: Latency::of(&delivery),
-            connections: ends,
-        })
     }
 }
 
-fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<JoinHandle<T>> {
-    std::thread::Builder::new()
-        .stack_size(STACK_LEN)
-        .spawn(work)
-        .context("start a thread")
-}
-
-fn join<T>(thread: JoinHandle<Result<T>>) -> Result<T> {
+/// Returns the result of a thread, and turns its panic into an error.
+pub(crate) fn join<T>(thread: ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
     match thread.join() {
         Ok(result) => result,
         Err(_) => bail!("a thread of the load panicked"),
     }
 }
 
-/// Sends `connection.close` without waiting for the answer.
-fn close(mut stream: &TcpStream) {
-    let mut bytes = Vec::new();
-    let close = connection::Close {
-        reply_code: 200,
-        reply_text: "done",
-        class_id: 0,
-        method_id: 0,
-    };
-    ToServer::ConnectionClose(close).encode(0, &mut bytes);
-    std::io::Write::write_all(&mut stream, &bytes).ok();
+/// Declares a quorum queue, because RabbitMQ's classic queues don't sync a message before they confirm it.
+fn declare(endpoint: &Endpoint) -> Result<()> {
+    let (mut connection, _) = endpoint.connect()?;
+    connection.declare_queue_with(QUEUE, |table| _ = table.put("x-queue-type", "quorum"))
+}
+
+type ConsumerThread<'scope> = ScopedJoinHandle<'scope, Result<Histogram<u64>>>;
+
+impl Progress {
+    /// Numbers of confirmed and of consumed messages so far.
+    fn counts(&self) -> (u64, u64) {
+        (
+            self.confirmed.load(Ordering::Relaxed),
+            self.consumed.load(Ordering::Relaxed),
+        )
+    }
+
+    /// Records the latency of a message that was `due` and got its confirm or delivery `at` that time.
+    fn record(&self, latency: &mut Histogram<u64>, due: u64, at: u64) {
+        if self.measured_from.is_some_and(|from| due >= from) {
+            latency.saturating_record(at.saturating_sub(due));
+        }
+    }
+
+    /// Waits until `count` messages are consumed, a consumer has failed, or deliveries have stopped.
+    fn wait_for_deliveries(&self, consumers: &[ConsumerThread<'_>], count: u64) {
+        let mut seen = 0;
+        let mut changed = Instant::now();
+        while changed.elapsed() < TIMEOUT && !consumers.iter().any(ScopedJoinHandle::is_finished) {
+            let consumed = self.counts().1;
+            if consumed >= count {
+                return;
+            }
+            if consumed > seen {
+                seen = consumed;
+                changed = Instant::now();
+            }
+            sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Stops the consumers once they have the messages from 1 to `count`, and returns their latencies.
+    fn finish(&self, consumers: Vec<ConsumerThread<'_>>, count: u64) -> Result<Histogram<u64>> {
+        self.wait_for_deliveries(&consumers, count);
+        self.is_over.store(true, Ordering::Relaxed);
+        let mut latency = histogram();
+        for consumer in consumers {
+            latency.add(join(consumer).context("a consumer")?)?;
+        }
+        let consumed = self.counts().1;
+        ensure!(
+            consumed == count,
+            "consumers received {consumed} of {count} messages"
+        );
+        ensure!(
+            self.checksum.load(Ordering::Relaxed) == count * (count + 1) / 2,
+            "consumers received other messages than the producer sent"
+        );
+        Ok(latency)
+    }
+}
+
+impl Latency {
+    fn of(histogram: &Histogram<u64>) -> Option<Self> {
+        let at = |quantile| histogram.value_at_quantile(quantile) as f64 / 1e6;
+        (!histogram.is_empty()).then(|| Self {
+            p50: at(0.5),
+            p99: at(0.99),
+            p999: at(0.999),
+        })
+    }
+}
+
+/// A histogram of nanoseconds, from a microsecond to ten minutes, with three significant digits.
+fn histogram() -> Histogram<u64> {
+    Histogram::new_with_bounds(1_000, 600_000_000_000, 3)
+        .expect("the bounds are in order and the digits below 6")
+}
+
+/// Nanoseconds of the machine's monotonic clock.
+fn now() -> u64 {
+    let now = clock_gettime(ClockId::Monotonic);
+    now.tv_sec.cast_unsigned() * 1_000_000_000 + now.tv_nsec.cast_unsigned()
 }

@@ -1,65 +1,50 @@
-//! A connection that publishes.
+//! The connection that publishes.
 
 use std::collections::VecDeque;
-use std::io::{ErrorKind, Write};
+use std::io::Write;
 use std::net::TcpStream;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use hdrhistogram::Histogram;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use warren_amqp::ToClient;
 
-use super::TIMEOUT;
+use super::endpoint::{Endpoint, Stream};
 use super::frames::{Frames, METHOD, ReadResult, fail_if_closed};
 use super::message::{Batch, Stamp};
-use super::stage::{Counter, Stage, now};
+use super::{Load, POLL_INTERVAL, Progress, TIMEOUT, histogram, now};
+
+/// Number of unconsumed messages at which [`Goal::Sustain`] pauses.
+const QUEUED_MAX: u64 = 5_000;
+
+/// How much to publish, and when. Times are nanoseconds of the monotonic clock.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Goal {
+    /// `count` messages, as fast as the broker confirms them.
+    Fill { count: u64 },
+    /// As fast as the consumers keep up, so that the result is a rate that the broker could sustain.
+    Sustain { until: u64 },
+    /// `count` messages at `rate` per second. Each is stamped with its time in this schedule, even if the producer sends it
+    /// later. A stall therefore counts against every message that it delays, and there is no coordinated omission.
+    Schedule { start: u64, rate: u64, count: u64 },
+}
 
 /// A connected producer.
-#[derive(Debug)]
 pub(super) struct Producer {
-    pub(super) stream: TcpStream,
-    pub(super) frames: Frames,
-    pub(super) batch: Batch,
-    /// Maximum number of messages in one write. `batch` holds at least as many.
-    pub(super) batch_max: u64,
-    /// Number of this producer in its messages.
-    pub(super) index: u64,
-    /// Limit of unconfirmed messages, or 0 without confirms.
-    pub(super) window: u64,
-    /// Messages per second, or `None` for the maximum rate.
-    pub(super) rate: Option<f64>,
-    /// Number of messages to publish, or `None` to publish until the load ends.
-    pub(super) count: Option<u64>,
-}
-
-/// Results of a producer.
-#[derive(Debug)]
-pub(super) struct Published {
-    pub(super) messages: u64,
-    /// Sum of the messages' identities.
-    pub(super) checksum: u64,
-    /// Nanoseconds from sending to confirm during the measurement.
-    pub(super) confirm_latency: Histogram<u64>,
-}
-
-/// State of a running producer.
-struct Run<'a> {
-    producer: Producer,
-    stage: &'a Stage,
-    /// Counts publishes, or confirmed publishes if the channel has confirms.
-    done: &'a Counter,
-    started: u64,
+    stream: Box<dyn Stream>,
+    socket: TcpStream,
+    frames: Frames,
+    batch: Batch,
+    /// Limit of unconfirmed messages.
+    window: u64,
     sent: u64,
-    checksum: u64,
     unconfirmed: Unconfirmed,
     latency: Histogram<u64>,
-    /// End of the last time that the broker blocked the producer. The latency of messages due
-    /// before counts from their due time.
-    blocked_until: u64,
 }
 
-/// Send times of unconfirmed messages.
+/// Due times of unconfirmed messages.
 #[derive(Debug, Default)]
 struct Unconfirmed {
     /// Times in order of delivery tags, or 0 after an early confirm.
@@ -70,170 +55,87 @@ struct Unconfirmed {
 }
 
 impl Producer {
-    /// Publishes until it has sent its count or `stage` stops it, then waits for the remaining
-    /// confirms.
+    /// Connects and enables confirms.
+    pub(super) fn connect(endpoint: &Endpoint, load: &Load) -> Result<Self> {
+        let (mut connection, socket) = endpoint.connect()?;
+        connection.confirm_select()?;
+        let (stream, received) = connection.into_parts();
+        Ok(Self {
+            stream,
+            socket,
+            frames: Frames::new(&received),
+            batch: Batch::new(load.size)?,
+            window: load.window,
+            sent: 0,
+            unconfirmed: Unconfirmed::default(),
+            latency: histogram(),
+        })
+    }
+
+    /// Publishes until it reaches `goal`, and waits for the remaining confirms. Returns the confirm latencies.
     ///
     /// # Errors
-    /// The broker rejects a message, closes the connection, or does not respond for half a minute.
-    pub(super) fn run(self, stage: &Stage, done: &Counter) -> Result<(Self, Published)> {
-        self.stream
-            .set_write_timeout(Some(TIMEOUT))
-            .context("set a timeout")?;
-        let mut run = Run {
-            producer: self,
-            stage,
-            done,
-            started: now(),
-            sent: 0,
-            checksum: 0,
-            unconfirmed: Unconfirmed::default(),
-            latency: super::histogram(),
-            blocked_until: 0,
-        };
-        run.publish_all()?;
-        run.wait_for_confirms()?;
-        let Run {
-            producer,
-            sent,
-            checksum,
-            latency,
-            ..
-        } = run;
-        Ok((
-            producer,
-            Published {
-                messages: sent,
-                checksum,
-                confirm_latency: latency,
-            },
-        ))
-    }
-}
-
-impl Run<'_> {
-    fn publish_all(&mut self) -> Result<()> {
-        while !self.stage.is_over() && self.left() > 0 {
-            if self.free_window() == 0 {
-                // The wait ends with the socket's timeout, so that the loop can check the stage.
-                self.producer.frames.wait(&self.producer.stream)?;
-                self.read_confirms()?;
-                self.blocked_until = now();
-                continue;
-            }
+    /// The broker rejects a message, closes the connection, or stops responding.
+    pub(super) fn run(mut self, goal: Goal, progress: &Progress) -> Result<Histogram<u64>> {
+        let mut published = Instant::now();
+        loop {
             let at = now();
-            let count = self
-                .is_due(at)
-                .min(self.free_window())
-                .min(self.left())
-                .min(self.producer.batch_max);
-            if count == 0 {
-                self.wait_until_due(at)?;
-                continue;
+            // The number of the last message that may be sent now, and the time until there may be another.
+            let (last, pause) = match goal {
+                Goal::Fill { count } | Goal::Schedule { count, .. } if self.sent == count => break,
+                Goal::Sustain { until } if at >= until => break,
+                Goal::Fill { count } => (count, POLL_INTERVAL),
+                Goal::Sustain { .. } => (progress.counts().1 + QUEUED_MAX, POLL_INTERVAL),
+                Goal::Schedule { start, rate, count } => {
+                    let due = (at - start) * rate / 1_000_000_000 + 1;
+                    let pause = goal.due(self.sent, at).saturating_sub(at);
+                    (due.min(count), Duration::from_nanos(pause))
+                }
+            };
+            let free = self.window - self.unconfirmed.count;
+            let count = (last - self.sent).min(free).min(self.batch.capacity());
+            if count > 0 {
+                self.publish(count, goal, at)?;
+                published = Instant::now();
+            } else if free == 0 || self.is_readable_within(pause)? {
+                self.read_confirms(progress)?;
             }
-            self.stage.wait_for_capacity(count);
-            if self.stage.is_over() {
-                break;
-            }
-            self.publish(count, now())?;
-            if self.producer.window > 0
-                && self.producer.frames.read_available(&self.producer.stream)? == ReadResult::Data
-            {
-                self.read_confirms()?;
-            }
+            ensure!(published.elapsed() < TIMEOUT, "deliveries have stopped");
         }
-        Ok(())
-    }
-
-    fn left(&self) -> u64 {
-        self.producer
-            .count
-            .map_or(u64::MAX, |count| count - self.sent)
-    }
-
-    fn free_window(&self) -> u64 {
-        if self.producer.window == 0 {
-            u64::MAX
-        } else {
-            self.producer.window - self.unconfirmed.count
+        while self.unconfirmed.count > 0 {
+            self.read_confirms(progress)?;
         }
+        Ok(self.latency)
     }
 
-    /// Number of messages that the rate allows at the time `at`.
-    fn is_due(&self, at: u64) -> u64 {
-        let due = |rate| ((at - self.started) as f64 * rate / 1e9) as u64 + 1;
-        self.producer
-            .rate
-            .map_or(u64::MAX, |rate| due(rate).saturating_sub(self.sent))
-    }
-
-    /// Time at which the rate allows message `number`, counted from 0.
-    fn due(&self, number: u64) -> u64 {
-        self.producer
-            .rate
-            .map_or(0, |rate| self.started + (number as f64 * 1e9 / rate) as u64)
-    }
-
-    fn publish(&mut self, count: u64, at: u64) -> Result<()> {
+    fn publish(&mut self, count: u64, goal: Goal, at: u64) -> Result<()> {
         for position in 0..count {
-            let due = self.due(self.sent);
+            let due = goal.due(self.sent, at);
             self.sent += 1;
-            // Latency includes delays by the broker, but not by this program's timer.
-            let sent = if self.producer.rate.is_some() && due < self.blocked_until {
-                due
-            } else {
-                at
-            };
-            let stamp = Stamp {
-                producer: self.producer.index,
-                number: self.sent,
-                sent,
-            };
-            self.producer.batch.stamp(position, stamp);
-            self.checksum = self.checksum.wrapping_add(stamp.identity());
-            if self.producer.window > 0 {
-                self.unconfirmed.add(sent);
-            }
+            let number = self.sent;
+            self.batch.stamp(position, Stamp { number, due });
+            self.unconfirmed.add(due);
         }
-        if let Err(error) = (&self.producer.stream).write_all(self.producer.batch.bytes(count)) {
-            // The broker may have sent a reason before it closed the connection.
-            self.producer.frames.read_available(&self.producer.stream)?;
-            self.read_confirms()?;
-            ensure!(
-                error.kind() != ErrorKind::WouldBlock,
-                "the broker blocked it after about {} messages, and did not read for {} s",
-                self.sent,
-                TIMEOUT.as_secs()
-            );
-            return Err(error).context("the broker accepts no more messages");
-        }
-        if self.producer.rate.is_some() {
-            self.blocked_until = now();
-        }
-        if self.producer.window == 0 {
-            self.done.add(count);
-        }
-        Ok(())
+        self.stream
+            .write_all(self.batch.bytes(count))
+            .context("the broker accepts no more messages")
     }
 
-    /// Waits until the next message is due or the socket is readable.
-    fn wait_until_due(&mut self, at: u64) -> Result<()> {
-        let rest = Duration::from_nanos(self.due(self.sent).saturating_sub(at).max(1));
-        let timeout = Timespec {
-            tv_sec: rest.as_secs().cast_signed(),
-            tv_nsec: i64::from(rest.subsec_nanos()),
-        };
-        let mut readable = [PollFd::new(&self.producer.stream, PollFlags::IN)];
-        if poll(&mut readable, Some(&timeout)).context("wait for the broker")? > 0 {
-            self.producer.frames.read_available(&self.producer.stream)?;
-            self.read_confirms()?;
-        }
-        Ok(())
+    fn is_readable_within(&self, timeout: Duration) -> Result<bool> {
+        let mut readable = [PollFd::new(&self.socket, PollFlags::IN)];
+        let timeout = Timespec::try_from(timeout)?;
+        Ok(poll(&mut readable, Some(&timeout)).context("wait for the broker")? > 0)
     }
 
-    fn read_confirms(&mut self) -> Result<()> {
-        let mut confirmed = 0;
+    /// Waits for bytes from the broker, and handles the confirms among them.
+    fn read_confirms(&mut self, progress: &Progress) -> Result<()> {
+        ensure!(
+            self.frames.wait(&mut self.stream)? == ReadResult::Data,
+            "{} messages were not confirmed within {TIMEOUT:?}",
+            self.unconfirmed.count
+        );
         let at = now();
-        while let Some(frame) = self.producer.frames.next()? {
+        while let Some(frame) = self.frames.next()? {
             if frame.kind != METHOD {
                 continue;
             }
@@ -241,37 +143,23 @@ impl Run<'_> {
                 fail_if_closed(frame.payload)?;
                 continue;
             };
-            let measure = self.stage.is_measuring();
-            confirmed += self
+            let record = |due| progress.record(&mut self.latency, due, at);
+            let confirmed = self
                 .unconfirmed
-                .confirm(ack.delivery_tag, ack.multiple, |sent| {
-                    if measure {
-                        self.latency.saturating_record(at.saturating_sub(sent));
-                    }
-                })?;
-        }
-        if confirmed > 0 {
-            self.done.add(confirmed);
+                .confirm(ack.delivery_tag, ack.multiple, record)?;
+            progress.confirmed.fetch_add(confirmed, Ordering::Relaxed);
         }
         Ok(())
     }
+}
 
-    fn wait_for_confirms(&mut self) -> Result<()> {
-        let mut progress = now();
-        while self.unconfirmed.count > 0 {
-            let before = self.unconfirmed.count;
-            self.producer.frames.wait(&self.producer.stream)?;
-            self.read_confirms()?;
-            if self.unconfirmed.count < before {
-                progress = now();
-            } else if now() - progress > TIMEOUT.as_nanos() as u64 {
-                bail!(
-                    "{before} messages were not confirmed within {} s",
-                    TIMEOUT.as_secs()
-                );
-            }
+impl Goal {
+    /// Time at which the message after the first `sent` ones is due. Without a schedule, that is `now`.
+    fn due(self, sent: u64, now: u64) -> u64 {
+        match self {
+            Self::Schedule { start, rate, .. } => start + sent * 1_000_000_000 / rate,
+            Self::Fill { .. } | Self::Sustain { .. } => now,
         }
-        Ok(())
     }
 }
 
@@ -281,7 +169,7 @@ impl Unconfirmed {
         self.count += 1;
     }
 
-    /// Handles a confirm and calls `each` with the send times of its messages. Returns their
+    /// Handles a confirm and calls `each` with the due times of its messages. Returns their
     /// number.
     fn confirm(&mut self, tag: u64, multiple: bool, mut each: impl FnMut(u64)) -> Result<u64> {
         let position = tag

@@ -1,7 +1,7 @@
 // Command nats-load runs a load of `bench` on NATS JetStream, with the official client.
 //
-// It publishes to one stream with file storage and consumes from it. It prints "begin" and "end" at the edges of the
-// measurement, and then the outcome as JSON. A lost, duplicate or disordered message is an error.
+// It publishes to one stream with file storage and consumes from it. It prints the outcome as JSON.
+// A lost, duplicate or disordered message is an error.
 package main
 
 import (
@@ -9,12 +9,13 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"flag"
-	"fmt"
 	"log"
 	"os"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -25,7 +26,7 @@ const (
 	// name is the name of the stream, its subject and its consumer.
 	name = "bench"
 	// timeout limits each wait for the server.
-	timeout = 30 * time.Second
+	timeout = 60 * time.Second
 )
 
 var (
@@ -39,37 +40,37 @@ var (
 	warmUp   = flag.Duration("warm-up", time.Second, "time before the measurement")
 	duration = flag.Duration("duration", 3*time.Second, "time of the measurement")
 
-	started   = time.Now()
-	measuring atomic.Bool
-	over      atomic.Bool
+	started = time.Now()
+	// begun is when publishing starts. Like all times here, it counts from started.
+	begun atomic.Int64
 )
 
-// tally counts confirms or deliveries, and keeps their latencies during the measurement.
+// tally counts confirms or deliveries. At a fixed rate, it keeps the latencies of all messages that are due after the warm-up.
 type tally struct {
 	total     atomic.Uint64
 	lock      sync.Mutex
 	latencies []time.Duration
 }
 
-func (t *tally) add(sent time.Duration) {
-	if measuring.Load() {
+func (t *tally) add(due time.Duration) {
+	if *rate > 0 && due >= time.Duration(begun.Load())+*warmUp {
 		t.lock.Lock()
-		t.latencies = append(t.latencies, time.Since(started)-sent)
+		t.latencies = append(t.latencies, time.Since(started)-due)
 		t.lock.Unlock()
 	}
 	t.total.Add(1)
 }
 
-// quantiles returns the latencies in microseconds, or nil without any.
+// quantiles returns the latencies in milliseconds, or nil without any.
 func (t *tally) quantiles() map[string]float64 {
 	if len(t.latencies) == 0 {
 		return nil
 	}
 	slices.Sort(t.latencies)
 	at := func(share float64) float64 {
-		return float64(t.latencies[int(share*float64(len(t.latencies)-1))]) / 1e3
+		return float64(t.latencies[int(share*float64(len(t.latencies)-1))]) / 1e6
 	}
-	return map[string]float64{"p50": at(0.5), "p95": at(0.95), "p99": at(0.99), "p999": at(0.999), "max": at(1)}
+	return map[string]float64{"p50": at(0.5), "p99": at(0.99), "p999": at(0.999)}
 }
 
 func check(action string, err error) {
@@ -134,47 +135,49 @@ func consume(client jetstream.JetStream, delivered *tally) jetstream.ConsumeCont
 func publish(client jetstream.JetStream, confirmed *tally) {
 	type unconfirmed struct {
 		future jetstream.PubAckFuture
-		sent   time.Duration
+		due    time.Duration
 	}
 	slots := make(chan struct{}, *window)
 	pending := make(chan unconfirmed, *window)
 	go func() {
 		defer close(pending)
-		begun := time.Since(started)
-		var blockedUntil time.Duration
-		for number := uint64(1); !over.Load(); number++ {
-			var due time.Duration
+		first := time.Duration(begun.Load())
+		for number := uint64(1); ; number++ {
+			// At a fixed rate, latency counts from the schedule, even if a full window delays the message.
+			due := time.Since(started)
 			if *rate > 0 {
-				due = begun + time.Duration(number)*time.Second/time.Duration(*rate)
-				time.Sleep(due - time.Since(started))
+				due = first + time.Duration(number-1)*time.Second/time.Duration(*rate)
+				sleepUntil(due)
 			}
-			select {
-			case slots <- struct{}{}:
-			default:
-				slots <- struct{}{}
-				blockedUntil = time.Since(started)
+			if due >= first+*warmUp+*duration {
+				return
 			}
-			// Latency includes the wait for a free window, but not delays of this program's timer.
-			sent := time.Since(started)
-			if *rate > 0 && due < blockedUntil {
-				sent = due
-			}
+			slots <- struct{}{}
 			body := make([]byte, *size)
 			binary.BigEndian.PutUint64(body, number)
-			binary.BigEndian.PutUint64(body[8:], uint64(sent))
+			binary.BigEndian.PutUint64(body[8:], uint64(due))
 			future, err := client.PublishAsync(name, body)
 			check("publish", err)
-			pending <- unconfirmed{future, sent}
+			pending <- unconfirmed{future, due}
 		}
 	}()
 	for message := range pending {
 		select {
 		case <-message.future.Ok():
-			confirmed.add(message.sent)
+			confirmed.add(message.due)
 		case err := <-message.future.Err():
 			check("wait for a confirm", err)
 		}
 		<-slots
+	}
+}
+
+// sleepUntil avoids time.Sleep, which rounds up to a millisecond. That would count as the server's latency.
+func sleepUntil(due time.Duration) {
+	for rest := due - time.Since(started); rest > 0; rest = due - time.Since(started) {
+		pause := syscall.NsecToTimespec(int64(rest))
+		// After an interruption, the loop sleeps again.
+		_ = syscall.Nanosleep(&pause, nil)
 	}
 }
 
@@ -194,37 +197,28 @@ func waitForDeliveries(delivered *tally, expected uint64) {
 func main() {
 	log.SetFlags(0)
 	flag.Parse()
-	control := connect(*address)
-	leader := createStream(control)
+	// Other goroutines must be able to run while the publisher sleeps in a system call, even on one CPU.
+	runtime.GOMAXPROCS(runtime.NumCPU() + 1)
+	leader := createStream(connect(*address))
 	var confirmed, delivered tally
 	consumer := consume(connect(leader), &delivered)
+	client := connect(leader)
+	begun.Store(int64(time.Since(started)))
 	var publisher sync.WaitGroup
-	publisher.Go(func() { publish(connect(leader), &confirmed) })
+	publisher.Go(func() { publish(client, &confirmed) })
 
 	time.Sleep(*warmUp)
-	fmt.Println("begin")
-	begun := time.Now()
-	measuring.Store(true)
+	since, before := time.Now(), confirmed.total.Load()
 	time.Sleep(*duration)
-	measuring.Store(false)
-	seconds := time.Since(begun).Seconds()
-	fmt.Println("end")
+	// The server's consumer falls behind a publisher at the maximum rate. Confirms are the better number for NATS.
+	confirmRate := float64(confirmed.total.Load()-before) / time.Since(since).Seconds()
 
-	over.Store(true)
 	publisher.Wait()
 	waitForDeliveries(&delivered, confirmed.total.Load())
 	consumer.Stop()
-	deletion, cancel := context.WithTimeout(context.Background(), timeout)
-	defer cancel()
-	check("delete the stream", control.DeleteStream(deletion, name))
 	check("print the outcome", json.NewEncoder(os.Stdout).Encode(map[string]any{
-		"seconds":   seconds,
-		"published": len(confirmed.latencies),
-		// The server's consumer falls behind a publisher at the maximum rate. Without this count, `bench` reports the
-		// rate of confirms, which is the better one for NATS.
-		"consumed":         0,
-		"verified":         confirmed.total.Load(),
-		"confirm_latency":  confirmed.quantiles(),
-		"delivery_latency": delivered.quantiles(),
+		"rate":     confirmRate,
+		"confirm":  confirmed.quantiles(),
+		"delivery": delivered.quantiles(),
 	}))
 }

@@ -24,7 +24,10 @@ pub fn enter() -> anyhow::Error {
         Ok(program) => program,
         Err(error) => return error.into(),
     };
-    let error = inside(program.as_os_str())
+    // The first process of a namespace ignores Ctrl-C, so a shell takes that place.
+    let error = inside("sh".as_ref())
+        .args(["-c", r#""$0" "$@"; exit"#])
+        .arg(program)
         .args(std::env::args_os().skip(1))
         .exec();
     anyhow::Error::new(error).context("make namespaces: this needs root and util-linux")
