@@ -11,7 +11,7 @@ export PROPTEST_RNG_SEED := $(WARREN_SEED)
 endif
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test lint test-system test-long limits fuzz mistakes night spec audit soak conformance management bench instructions \
+.PHONY: help demo test lint test-system test-long limits fuzz mistakes night spec audit soak conformance management bench bench-report instructions \
 	docs crds kubernetes clean-kubernetes image image-alpine release
 
 help: ## List the recipes
@@ -44,7 +44,7 @@ test-system: ## Run the tests that need root, Kubernetes or other programs; FILT
 test-long: ## Run every test with full samples, which takes hours; FILTER selects some, WARREN_SEED other seeds
 	WARREN_FULL_SAMPLES=1 $(NEXTEST) long $(FILTERSET)
 
-limits: ## Measure the memory use and latency of an optimised broker
+limits: ## Measure memory use, latency and recovery times, which takes hours; FILTER='binary(limits)' selects some
 	$(NEXTEST) limits $(FILTERSET)
 
 fuzz: ## Fuzz the frame decoder, sessions, snapshots and log recovery for a minute each
@@ -63,9 +63,8 @@ spec: ## Model-check the specification of the consensus
 audit: ## Look up the dependencies in RustSec's database of vulnerabilities
 	$(TOOL) cargo-deny check advisories
 
-soak: ## Kill brokers 2,000 times, then measure autoscaling and the sidecar on Kubernetes; takes hours
-	WARREN_KILLS=2000 $(MAKE) test-long FILTER='binary(faults)'
-	cargo test --workspace --test e2e -- --ignored --nocapture
+soak: ## Run all features under all faults for MINUTES (90) with a backlog of LOG_GB (10), and plot resource use
+	SOAK_MINUTES=$(or $(MINUTES),90) SOAK_LOG_GB=$(or $(LOG_GB),10) $(NEXTEST) soak
 
 conformance: ## Run the test suites of AMQP clients against the broker (root); PUBLISH=1 writes docs/conformance.md
 	@$(RUN) conformance --package warren-compatibility-tests -- $(if $(PUBLISH),--publish) $(CONFORMANCE)
@@ -73,8 +72,11 @@ conformance: ## Run the test suites of AMQP clients against the broker (root); P
 management: ## Run RabbitMQ tools against the management API (root); PUBLISH=1 writes docs/management-tools.md
 	@$(RUN) management --package warren-compatibility-tests -- $(if $(PUBLISH),--publish) $(MANAGEMENT)
 
-bench: ## Compare with RabbitMQ, NATS and an installed LavinMQ; QUICK=1 takes ten minutes, PUBLISH=1 writes docs/benchmarks.md
-	@$(RUN) bench --profile $(if $(PUBLISH),dist,release) -- run $(if $(QUICK),--quick) $(if $(PUBLISH),--publish) $(BENCH)
+bench: ## Compare with RabbitMQ, NATS and an installed LavinMQ (root, an hour); PUBLISH=1 writes docs/benchmarks.*, BENCH=--help lists options
+	@$(RUN) bench --profile $(if $(PUBLISH),dist,release) -- run $(if $(PUBLISH),--publish) $(BENCH)
+
+bench-report: ## Write docs/benchmarks.md and its chart from the raw results, without measuring
+	@$(RUN) bench -- report
 
 instructions: ## Count the broker's instructions per message with Callgrind; BASELINE=PATH compares with another binary
 	cargo build --release -p warren-broker --bin warren
@@ -103,5 +105,5 @@ image-alpine: image ## Build and test the image that replaces RabbitMQ's, with D
 		docker build --build-arg BROKER="$$broker" $(BUILD_FLAGS) --tag "$$broker-alpine" deploy/alpine && \
 		tests/image/test.sh "$$broker-alpine"
 
-release: ## Build all files of a release into target/distrib; IMAGES=ghcr.io/OWNER/REPOSITORY names the registry
-	@$(RUN) release -- $(if $(IMAGES),--images $(IMAGES)) $(if $(TAG),--tag $(TAG))
+release: ## Build all files of a release into target/distrib, with Docker; IMAGES=ghcr.io/OWNER/REPOSITORY names the registry
+	@$(RUN) release -- $(if $(IMAGES),--images $(IMAGES)) $(if $(TAG),--tag $(TAG)) $(if $(MACOS),--macos $(MACOS)) -- $(BUILD_FLAGS)

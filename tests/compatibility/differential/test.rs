@@ -1,13 +1,13 @@
 //! Compares the answers of Warren and RabbitMQ to the same random scripts. [`migration`] moves queues from one to the other,
-//! [`shovels`] compares their shovels, and [`ordering`] measures their ways to keep an order for each key.
+//! [`shovels`] compares their shovels, and [`limits`] measures their ways to keep an order for each key.
 //!
 //! Each run uses the same scripts, so that a failure points to a change. `WARREN_SEED` and
 //! `WARREN_SCRIPTS` select other and more scripts. The test shortens a script with different
 //! answers before it prints the script.
 
 mod known;
+mod limits;
 mod migration;
-mod ordering;
 mod player;
 mod script;
 mod shop;

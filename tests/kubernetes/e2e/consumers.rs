@@ -62,7 +62,7 @@ impl SampleSizes {
         silence: Duration::from_secs(5),
     };
 
-    /// Sizes for `make soak`.
+    /// Sizes for `make limits`.
     pub(crate) const MEASUREMENT: Self = Self {
         wakes: 50,
         scale_ins: 200,

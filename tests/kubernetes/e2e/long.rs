@@ -7,7 +7,10 @@ use warren_testkit::command::output_of;
 use warren_testkit::kubernetes::KubernetesGuard;
 use warren_testkit::release::Release;
 
-use crate::{backup, jobs, recovery, shop, step, tenants, tutorials, with_kubernetes, workers};
+use crate::{
+    backup, jobs, recovery, shop, step, stock_clients, tenants, tutorials, upgrade,
+    with_kubernetes, workers,
+};
 
 /// Cordons the node, so it needs a Kubernetes of its own.
 #[test]
@@ -94,4 +97,27 @@ fn tutorials_work_when_pasted() -> Result<()> {
         step("Celery", || tutorials::follow_celery(kubernetes))?;
         step("failover", || tutorials::follow_failover(kubernetes))
     })
+}
+
+/// Needs Chromium, and a Kubernetes whose pods this machine can reach, which rules out kind.
+#[test]
+fn web_page_behind_a_gateway() -> Result<()> {
+    with_kubernetes(|kubernetes, _| tenants::check_web_page(kubernetes))
+}
+
+/// Needs Debian with Go, Node, and Java with Maven.
+#[test]
+fn stock_clients_notice_no_restart_of_the_broker() -> Result<()> {
+    with_kubernetes(|kubernetes, _| stock_clients::check(kubernetes))
+}
+
+#[test]
+fn release_is_upgraded_and_rolled_back() -> Result<()> {
+    upgrade::with_earlier_release(upgrade::check)
+}
+
+/// Needs Debian with Java and Maven.
+#[test]
+fn shop_keeps_its_jobs_during_an_upgrade() -> Result<()> {
+    upgrade::with_earlier_release(shop::check_upgrade)
 }

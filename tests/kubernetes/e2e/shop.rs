@@ -7,15 +7,16 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use warren_testkit::applications::shop::write_image;
-use warren_testkit::installation::earlier_release::broker_image;
+use warren_testkit::installation::earlier_release::EarlierRelease;
 use warren_testkit::installation::replicas::Replicas;
 use warren_testkit::installation::{KUBERNETES_HANG, TIMEOUT, state_of};
 use warren_testkit::kubernetes::Kubernetes;
-use warren_testkit::release::{Release, VERSION, workspace};
+use warren_testkit::release::{Release, workspace};
 use warren_testkit::wait_until;
 
 use crate::orders::NAMESPACE;
-use crate::{set_chart_value, step};
+use crate::step;
+use crate::upgrade::upgrade_operator;
 
 const NAME: &str = "shop";
 const REPLICAS: u32 = 3;
@@ -43,32 +44,23 @@ for number in range(80):
     checkout.send(channel, 'invoices', {'id': 1_000_000 + number})
 ";
 
-/// A commit whose broker and sidecar keep running jobs over a restart.
-const EARLIER: &str = "7f0aa48b";
-
 /// Runs the shop with the current release.
 pub(crate) fn check(kubernetes: &Kubernetes) -> Result<()> {
     run(kubernetes, |shop| shop.restart_brokers())
 }
 
-/// Starts the shop with the brokers and sidecars of an earlier release, and upgrades the brokers while all workers are busy.
-pub(crate) fn check_upgrade(kubernetes: &Kubernetes, release: &Release) -> Result<()> {
-    kubernetes.load_image(&broker_image(EARLIER)?)?;
-    let earlier = format!("earlier/broker:{VERSION}");
-    set_broker_image(kubernetes, &earlier)?;
+/// Starts the shop with the earlier release, and upgrades the operator and the brokers while all workers are busy.
+pub(crate) fn check_upgrade(
+    kubernetes: &Kubernetes,
+    earlier: &EarlierRelease,
+    release: &Release,
+) -> Result<()> {
     run(kubernetes, |shop| {
-        shop.check_brokers_have(&earlier)?;
-        set_broker_image(kubernetes, &release.broker.name)?;
-        let queue = format!("mq/{NAME}");
-        shop.kubectl(&["wait", &queue, "--for=condition=UpgradePending", TIMEOUT])?;
+        shop.check_brokers_have(&earlier.broker_image())?;
+        upgrade_operator(shop.0, release)?;
         shop.restart_brokers()?;
         shop.check_brokers_have(&release.broker.name)
     })
-}
-
-fn set_broker_image(kubernetes: &Kubernetes, image: &str) -> Result<()> {
-    let (repository, _) = image.rsplit_once(':').context("the image has no tag")?;
-    set_chart_value(kubernetes, &format!("brokerImage.repository={repository}"))
 }
 
 fn run(kubernetes: &Kubernetes, restart: impl FnOnce(Shop<'_>) -> Result<()>) -> Result<()> {

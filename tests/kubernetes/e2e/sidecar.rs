@@ -112,7 +112,7 @@ fn start<'a>(
 
 /// Returns the messages in the output of `localhost.py`, without repeated deliveries that were marked
 /// as redelivered.
-fn received_messages(lines: &[String]) -> Vec<String> {
+pub(crate) fn received_messages(lines: &[String]) -> Vec<String> {
     let mut received: Vec<String> = Vec::new();
     for (delivery, message) in lines.iter().filter_map(|line| line.split_once(' ')) {
         let is_new = match delivery {

@@ -7,6 +7,7 @@ mod company;
 mod consumers;
 mod jobs;
 mod ledger;
+mod limits;
 mod long;
 mod migration;
 mod orders;
@@ -49,6 +50,14 @@ fn with_kubernetes(test: impl FnOnce(&Kubernetes, &Release) -> Result<()>) -> Re
 }
 
 fn with_nodes(nodes: u8, test: impl FnOnce(&Kubernetes, &Release) -> Result<()>) -> Result<()> {
+    without_chart(nodes, |kubernetes, release| {
+        install(kubernetes, release)?;
+        test(kubernetes, release)
+    })
+}
+
+/// Like [`with_nodes`], but leaves the installation to `test`.
+fn without_chart(nodes: u8, test: impl FnOnce(&Kubernetes, &Release) -> Result<()>) -> Result<()> {
     let keep = std::env::var_os(KEEP).is_some();
     let name = if keep {
         "e2e".to_owned()
@@ -68,7 +77,6 @@ fn with_nodes(nodes: u8, test: impl FnOnce(&Kubernetes, &Release) -> Result<()>)
     })?;
     kubernetes.load_image(&pika_image::archive()?)?;
     kubernetes.apply(include_str!("namespaces.yaml"))?;
-    install(&kubernetes, &release)?;
     test(&kubernetes, &release)
 }
 
@@ -129,121 +137,6 @@ fn no_confirmed_message_is_lost_end_to_end() -> Result<()> {
         step("the operator is down", || tenants::check_outage(kubernetes))?;
         replace_chart(orders, release, &ledger)
     })
-}
-
-#[test]
-#[ignore = "is a part of the test above"]
-fn several_replicas() -> Result<()> {
-    with_kubernetes(|kubernetes, _| step("replicas change", || replicas::check(kubernetes)))
-}
-
-#[test]
-#[ignore = "is a part of the test above"]
-fn job_for_each_message() -> Result<()> {
-    with_kubernetes(|kubernetes, _| step("each message gets a Job", || jobs::check(kubernetes)))
-}
-
-#[test]
-#[ignore = "is a part of the test above"]
-fn plugin_of_kubectl() -> Result<()> {
-    with_kubernetes(|kubernetes, _| {
-        let orders = Orders(kubernetes);
-        orders.apply()?;
-        step("kubectl warren", || plugin::check(orders))
-    })
-}
-
-#[test]
-#[ignore = "is a part of the test above"]
-fn programs_use_localhost() -> Result<()> {
-    with_kubernetes(|kubernetes, _| step("programs use localhost", || sidecar::check(kubernetes)))
-}
-
-#[test]
-#[ignore = "is a part of the test above"]
-fn tenants_share_a_broker() -> Result<()> {
-    with_kubernetes(|kubernetes, _| tenants::check(kubernetes))
-}
-
-#[test]
-#[ignore = "is a part of the test above"]
-fn tenants_move_to_another_message_queue() -> Result<()> {
-    with_kubernetes(|kubernetes, _| tenants::check_migration(kubernetes))
-}
-
-/// Needs Chromium, and a Kubernetes whose pods this machine can reach, which rules out kind.
-#[test]
-#[ignore = "installs Traefik and the Gateway API"]
-fn web_page_behind_a_gateway() -> Result<()> {
-    with_kubernetes(|kubernetes, _| tenants::check_web_page(kubernetes))
-}
-
-/// Takes five minutes.
-#[test]
-#[ignore = "takes long, and needs an idle machine"]
-fn measure_tenants() -> Result<()> {
-    with_kubernetes(|kubernetes, _| tenants::measure(kubernetes))
-}
-
-#[test]
-#[ignore = "is a part of the test above"]
-fn migration_from_another_broker() -> Result<()> {
-    with_kubernetes(|kubernetes, release| {
-        step("a broker is migrated", || {
-            migration::check(kubernetes, release)
-        })
-    })
-}
-
-#[test]
-#[ignore = "builds an earlier release"]
-fn release_is_upgraded_and_rolled_back() -> Result<()> {
-    with_kubernetes(|kubernetes, release| {
-        step("the release changes", || {
-            upgrade::check(kubernetes, release)
-        })
-    })
-}
-
-/// Needs Debian with Java and Maven.
-#[test]
-#[ignore = "builds an earlier release"]
-fn shop_keeps_its_jobs_during_an_upgrade() -> Result<()> {
-    with_kubernetes(shop::check_upgrade)
-}
-
-/// Takes a quarter of an hour.
-#[test]
-#[ignore = "takes long, and needs an idle machine"]
-fn measure_availability() -> Result<()> {
-    with_nodes(3, |kubernetes, _| availability::measure(kubernetes))
-}
-
-/// Takes a quarter of an hour and repeats each step often enough for percentiles.
-#[test]
-#[ignore = "takes long, and needs an idle machine"]
-fn measure_consumers() -> Result<()> {
-    with_kubernetes(|kubernetes, _| {
-        consumers::check(kubernetes, SampleSizes::MEASUREMENT)?;
-        consumers::check_faults(kubernetes, SampleSizes::MEASUREMENT)
-    })
-}
-
-/// Takes ten minutes.
-#[test]
-#[ignore = "takes long, and needs an idle machine"]
-fn measure_sidecar() -> Result<()> {
-    with_kubernetes(|kubernetes, _| {
-        step("programs use localhost", || sidecar::check(kubernetes))?;
-        sidecar::measure(kubernetes)
-    })
-}
-
-/// Takes five minutes. Needs Debian with Go, Node, and Java with Maven.
-#[test]
-#[ignore = "needs the runtimes of four languages"]
-fn stock_clients_notice_no_restart_of_the_broker() -> Result<()> {
-    with_kubernetes(|kubernetes, _| stock_clients::check(kubernetes))
 }
 
 /// Runs a step of a test and prints its duration.
@@ -440,7 +333,11 @@ fn set_chart_value(kubernetes: &Kubernetes, assignment: &str) -> Result<()> {
         ]
         .concat(),
     )?;
-    // Helm waits for only one of the two operators.
+    wait_for_operators(kubernetes)
+}
+
+/// Waits until both of the operator's pods are replaced. Helm waits for only one of them.
+fn wait_for_operators(kubernetes: &Kubernetes) -> Result<()> {
     let rollout = ["rollout", "status", "deployment/warren", TIMEOUT];
     kubernetes.kubectl(&[&["-n", installation::NAMESPACE], &rollout[..]].concat())?;
     Ok(())

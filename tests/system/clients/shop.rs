@@ -1,11 +1,10 @@
 //! The example shop of `deploy/shop`, with Celery, Spring Boot and pika behind a sidecar, while its broker fails.
 
-use std::io::{BufReader, Read};
 use std::net::Ipv4Addr;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
-use warren_testkit::applications::shop::{build, last_lines, wait_until_open};
+use anyhow::{Context, Result};
+use warren_testkit::applications::shop::Shop;
 use warren_testkit::command::output_of;
 use warren_testkit::release::workspace;
 use warren_testkit::sample::sample_size;
@@ -16,8 +15,6 @@ const CONSUMERS: &str = "rabbitmq_consumers";
 
 #[test]
 fn shop_runs_each_job_once_through_killed_leaders_and_a_rolling_restart() -> Result<()> {
-    let shop = tempfile::tempdir()?;
-    let python = build(shop.path())?;
     let files = PodFiles::new()?;
     // A busy machine must not make a claim late.
     let claim_timeout = (HANG / 3).as_millis();
@@ -27,31 +24,9 @@ fn shop_runs_each_job_once_through_killed_leaders_and_a_rolling_restart() -> Res
     let service = Service::start()?;
     service.set_endpoints(cluster.tls_addresses());
     let sidecar = files.start_sidecar(service.address.port())?;
-    let mut run = Command::new(python)
-        .arg(shop.path().join("run.py"))
-        .arg(format!("amqp://{}", sidecar.address))
-        .arg(format!("--timeout={}", HANG.as_secs()))
-        // A job starts about every 10 seconds, so the jobs overlap and each outage meets one.
-        .env("ORDERS_PER_SECOND", "2")
-        .env("JOB_SECONDS", "15")
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .context("start the shop")?;
-    let mut progress = BufReader::new(run.stderr.take().context("standard error is a pipe")?);
-
-    let failover = wait_until_open(&mut progress).and_then(|()| disturb(&mut cluster, &service));
-    // The end of its input closes the shop. It must also stop its parts if the failover has failed.
-    let output = run.wait_with_output()?;
-
-    let mut details = String::from_utf8_lossy(&output.stdout).into_owned();
-    progress.read_to_string(&mut details)?;
-    details += &last_lines(&shop.path().join("logs"));
-    details += &cluster.last_lines();
-    failover.with_context(|| details.clone())?;
-    ensure!(output.status.success(), "{details}");
-    Ok(())
+    let shop = Shop::open(sidecar.address)?;
+    let verdict = disturb(&mut cluster, &service).and_then(|()| shop.close());
+    verdict.with_context(|| cluster.last_lines()).map(drop)
 }
 
 #[test]

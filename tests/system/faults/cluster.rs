@@ -1,4 +1,4 @@
-//! Clusters under mixed load, whose nodes are killed, paused and disconnected.
+//! Clusters under mixed load, whose nodes are killed, paused and disconnected. The soak repeats these faults for hours.
 
 use std::thread;
 use std::time::Duration;
@@ -93,7 +93,7 @@ fn cluster_loses_no_confirmed_message_when_nodes_are_killed() -> Result<()> {
     let seed = start_seed();
     println!("seed {seed}");
     let mut trial = Trial::start(Cluster::start_with(3, CONFIG, "")?, seed)?;
-    let kills = sample_size(6, 600);
+    let kills = 6;
     for kill in 0..kills {
         trial.wait_for_next_fault()?;
         let node = trial.choose_node(kill % 2 == 0)?;
@@ -113,7 +113,7 @@ fn cluster_loses_no_confirmed_message_when_nodes_are_paused() -> Result<()> {
     let seed = start_seed();
     println!("seed {seed}");
     let mut trial = Trial::start(Cluster::start_with(3, CONFIG, ELECTION_TIMEOUT)?, seed)?;
-    let pauses = sample_size(4, 100);
+    let pauses = 4;
     for pause in 0..pauses {
         trial.wait_for_next_fault()?;
         let node = trial.choose_node(pause % 2 == 0)?;
@@ -133,7 +133,7 @@ fn cluster_loses_no_confirmed_message_when_nodes_are_paused() -> Result<()> {
 
 /// Connections that fail together.
 #[derive(Debug, Clone, Copy)]
-enum Partition {
+pub(crate) enum Partition {
     /// One node is disconnected from all others.
     SingleNode,
     /// The nodes form two groups without a connection.
@@ -146,7 +146,7 @@ enum Partition {
     ReceivesNothing,
 }
 
-const PARTITIONS: [Partition; 5] = [
+pub(crate) const PARTITIONS: [Partition; 5] = [
     Partition::SingleNode,
     Partition::Halves,
     Partition::Ring,
@@ -168,12 +168,12 @@ impl Partition {
         }
     }
 
-    /// Returns the pairs of sender and receiver whose data is lost.
-    fn interrupted_pairs(self, places: &[usize]) -> Vec<(usize, usize)> {
-        let nodes = places.len();
+    /// Returns the pairs of sender and receiver whose data is lost. The node `first` loses the most connections.
+    pub(crate) fn interrupted_pairs(self, nodes: usize, first: usize) -> Vec<(usize, usize)> {
+        let place = |node: usize| (node + nodes - first) % nodes;
         let pairs = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
         pairs
-            .filter(|(from, to)| from != to && self.interrupts(nodes, places[*from], places[*to]))
+            .filter(|(from, to)| from != to && self.interrupts(nodes, place(*from), place(*to)))
             .collect()
     }
 }
@@ -187,14 +187,10 @@ fn partition(nodes: usize, times: u64, seed: u64) -> Result<String> {
     for time in 0..times {
         for partition in PARTITIONS {
             trial.wait_for_next_fault()?;
-            // The node at place 0 has the most lost connections.
             let first = trial.choose_node(time % 2 == 0)?;
-            let places: Vec<_> = (0..nodes)
-                .map(|node| (node + nodes - first) % nodes)
-                .collect();
             let network = trial.cluster.network()?;
             network.set_delay(Duration::from_millis(trial.random.below(5) as u64));
-            network.interrupt(partition.interrupted_pairs(&places));
+            network.interrupt(partition.interrupted_pairs(nodes, first));
             if trial.random.once_in(3) {
                 // The interruption ends before or during an election.
                 thread::sleep(Duration::from_millis(
@@ -215,7 +211,7 @@ fn partition(nodes: usize, times: u64, seed: u64) -> Result<String> {
 fn three_nodes_lose_no_confirmed_message_when_connections_fail() -> Result<()> {
     let seed = start_seed();
     println!("seed {seed}");
-    println!("{}", partition(3, sample_size(2, 50), seed)?);
+    println!("{}", partition(3, 2, seed)?);
     Ok(())
 }
 

@@ -36,7 +36,7 @@ fn cluster_loses_no_confirmed_message_when_volumes_are_lost() -> Result<()> {
     let seed = start_seed();
     println!("seed {seed}");
     let mut trial = Trial::start(Cluster::start_with(3, CONFIG, "")?, seed)?;
-    let losses = sample_size(1, 50);
+    let losses = 2;
     for loss in 0..losses {
         trial.wait_for_next_fault()?;
         let node = trial.choose_node(loss % 2 == 0)?;

@@ -190,7 +190,7 @@ fn flipped_bits_of_one_node_cost_a_cluster_nothing() -> Result<()> {
     println!("seed {seed}");
     let mut trial = Trial::start(Cluster::start_with(3, CONFIG, "")?, seed)?;
     let node = trial.random.below(3);
-    let rounds = sample_size(5, 20);
+    let rounds = 5;
     for round in 0..rounds {
         trial.wait_for_next_fault()?;
         for _ in 0..FLIPS {

@@ -53,14 +53,6 @@ pub(crate) struct MixedLoad {
 impl MixedLoad {
     /// Declares the queues, and starts clients of the brokers at these addresses.
     pub(crate) fn start(addresses: Vec<SocketAddr>) -> Result<Self> {
-        let mut load = Self::start_with_fixed_queues(addresses)?;
-        let changes = in_thread(&load.shared, change_queues_until_stopped);
-        load.publishers.push(changes);
-        Ok(load)
-    }
-
-    /// [`Self::start`] without the client that creates and deletes queues.
-    pub(crate) fn start_with_fixed_queues(addresses: Vec<SocketAddr>) -> Result<Self> {
         let address = addresses.first().context("a broker runs")?;
         let mut connection = Connection::with_channel(*address)?;
         connection.declare_queues(QUEUES)?;
@@ -83,8 +75,9 @@ impl MixedLoad {
                 consume_until_stopped(shared, queue, ack_mode)
             })
         };
+        let changes = in_thread(&shared, change_queues_until_stopped);
         Ok(Self {
-            publishers: (0..PUBLISHERS).map(publisher).collect(),
+            publishers: (0..PUBLISHERS).map(publisher).chain([changes]).collect(),
             consumers: CONSUMERS.map(consumer).into(),
             pollers: vec![
                 in_thread(&shared, poll_until_stopped),

@@ -121,6 +121,11 @@ impl History {
         }
     }
 
+    /// Returns whether `queue` has delivered this message.
+    pub fn has_delivered(&self, queue: &str, publisher: u64, number: u64) -> bool {
+        self.has_flag(queue, publisher, number, SEEN)
+    }
+
     /// Number of confirmed copies.
     pub fn confirmed_count(&self) -> u64 {
         self.confirmed

@@ -47,12 +47,11 @@ pub fn next_path(name: &str) -> Result<Option<PathBuf>> {
 ///
 /// Tools such as the demo start brokers too, and their users should not see these lines.
 pub fn print(lines: &str) {
-    // Cargo puts test binaries into `deps`, and other binaries into its parent.
+    // Cargo ends the names of test binaries with a hash.
     let binary = env::current_exe().unwrap_or_default();
-    if binary
-        .parent()
-        .is_some_and(|parent| parent.ends_with("deps"))
-    {
+    let name = binary.file_name().unwrap_or_default().to_string_lossy();
+    let suffix = name.rsplit('-').next().unwrap_or_default();
+    if suffix.len() == 16 && suffix.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         eprintln!("{lines}");
     }
 }

@@ -24,6 +24,8 @@ pub(crate) enum Profile {
     Long,
     /// Measurements of an optimised broker, one at a time.
     Limits,
+    /// The soak, with an optimised broker or the one in `WARREN_BROKER`.
+    Soak,
 }
 
 impl Profile {
@@ -32,6 +34,7 @@ impl Profile {
             Self::System => "system",
             Self::Long => "long",
             Self::Limits => "limits",
+            Self::Soak => "soak",
         }
     }
 }
@@ -145,6 +148,10 @@ impl Nextest {
                 Release::broker_program(release::Profile::Dist)?
             }
             Profile::Limits => Release::broker_program(release::Profile::Release)?,
+            Profile::Soak => match std::env::var_os("WARREN_BROKER") {
+                Some(program) => std::path::absolute(program)?,
+                None => Release::broker_program(release::Profile::Release)?,
+            },
             Profile::System | Profile::Long => binaries.join(release::BROKER),
         };
         let logs = std::path::absolute(target_directory().join("test-logs"))?;
@@ -184,7 +191,9 @@ impl Nextest {
             // With these two variables, tests don't call cargo to build the binaries.
             .env("WARREN_PROGRAMS", &self.binaries)
             .env("WARREN_BROKER", &self.broker);
-        if self.profile != Profile::Limits {
+        if self.profile == Profile::Soak {
+            nextest.arg("--no-capture");
+        } else if self.profile != Profile::Limits {
             let cpus = available_parallelism().map_or(1, usize::from);
             nextest.arg(format!("--test-threads={}", THREADS_PER_CPU * cpus));
         }
@@ -220,6 +229,10 @@ impl Nextest {
             .args(["--profile", self.profile.name()])
             .current_dir(workspace())
             .stdin(Stdio::null());
+        if self.profile == Profile::Soak {
+            // The other tests would take disk space from the message logs.
+            command.args(["--test", "faults"]);
+        }
         command
     }
 }

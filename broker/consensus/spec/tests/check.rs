@@ -94,7 +94,6 @@ mod all_rules {
     }
 
     #[test]
-    #[ignore = "slow"]
     fn three_terms_and_two_faults() {
         assert_properties(Bounds {
             terms: 3,
@@ -105,7 +104,6 @@ mod all_rules {
     }
 
     #[test]
-    #[ignore = "slow"]
     fn three_terms_and_four_records_without_wait() {
         assert_properties(Bounds {
             terms: 3,

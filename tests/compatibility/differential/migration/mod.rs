@@ -4,11 +4,11 @@ mod applications;
 mod cluster;
 mod definitions;
 mod federation;
+mod limits;
 mod programs;
 mod reports;
 #[path = "../../../broker/migration/scenarios.rs"]
 mod scenarios;
-mod speed;
 #[path = "../../../broker/migration/steps.rs"]
 mod steps;
 mod two_sites;

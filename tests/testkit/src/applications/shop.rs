@@ -1,20 +1,100 @@
-//! Builds the example shop of `deploy/shop`, for this machine or as an image.
+//! Builds the example shop of `deploy/shop`, to run on this machine or as an image.
 
-use std::io::BufRead;
+use std::io::{BufRead, BufReader, Read};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, ChildStderr, Command, Stdio};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
 use warren_images::{Configuration, Image};
 
 use crate::applications::debian::unpack_packages;
 use crate::cache::{Lock, cache_directory};
 use crate::command::{output_of, tail};
+use crate::machine::process::HANG;
 use crate::release::workspace;
 use crate::third_party::java;
 
 /// Name of the image in the shop's manifests.
 const IMAGE: &str = "warrenmq/shop:example";
+
+/// The shop, running on this machine. Dropping the value stops all its services.
+#[derive(Debug)]
+pub struct Shop {
+    process: Child,
+    progress: BufReader<ChildStderr>,
+    directory: TempDir,
+}
+
+impl Shop {
+    /// Builds the shop, and starts it with the broker or sidecar at `address`. Returns when all its services work.
+    ///
+    /// # Errors
+    /// [`build`] fails, or the shop doesn't open.
+    pub fn open(address: SocketAddr) -> Result<Self> {
+        let directory = tempfile::tempdir()?;
+        let mut process = Command::new(build(directory.path())?)
+            .arg(directory.path().join("run.py"))
+            .arg(format!("amqp://{address}"))
+            .arg(format!("--timeout={}", HANG.as_secs()))
+            // A job starts about every 10 seconds, so the jobs overlap and each outage meets one.
+            .env("ORDERS_PER_SECOND", "2")
+            .env("JOB_SECONDS", "15")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .context("start the shop")?;
+        let progress = process.stderr.take().context("standard error is a pipe")?;
+        let mut shop = Self {
+            process,
+            progress: BufReader::new(progress),
+            directory,
+        };
+        wait_until_open(&mut shop.progress).with_context(|| shop.last_lines())?;
+        Ok(shop)
+    }
+
+    /// Closes the shop, and returns the verdict of its ledger as JSON.
+    ///
+    /// # Errors
+    /// The ledger has found a problem, such as a lost order or a job that started twice.
+    pub fn close(mut self) -> Result<String> {
+        // The end of its input closes the shop.
+        drop(self.process.stdin.take());
+        let output = self
+            .process
+            .stdout
+            .take()
+            .context("standard output is a pipe")?;
+        let verdict = std::io::read_to_string(output)?;
+        let mut progress = String::new();
+        self.progress.read_to_string(&mut progress)?;
+        let is_ok = self.process.wait()?.success();
+        ensure!(
+            is_ok,
+            "the shop has failed: {verdict}{progress}{}",
+            self.last_lines()
+        );
+        Ok(verdict)
+    }
+
+    fn last_lines(&self) -> String {
+        last_lines(&self.directory.path().join("logs"))
+    }
+}
+
+impl Drop for Shop {
+    fn drop(&mut self) {
+        // SIGKILL would leave the services running.
+        if let Ok(None) = self.process.try_wait() {
+            kill_process(Pid::from_child(&self.process), Signal::TERM).ok();
+            self.process.wait().ok();
+        }
+    }
+}
 
 /// Copies the shop to `directory` and builds it there, which keeps the checkout free of its files.
 ///

@@ -597,7 +597,10 @@ pub fn remove_inherited_settings(command: &mut Command) {
 
 /// The program: `$WARREN_BROKER`, or the one of this checkout, which cargo builds if it is
 /// outdated.
-fn program() -> Result<&'static Path> {
+///
+/// # Errors
+/// The broker does not compile.
+pub fn program() -> Result<&'static Path> {
     static PROGRAM: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     let program = PROGRAM.get_or_init(|| match std::env::var_os("WARREN_BROKER") {
         Some(program) => Ok(program.into()),

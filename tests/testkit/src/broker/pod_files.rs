@@ -2,13 +2,14 @@
 
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
-use std::process::{Child, Stdio};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
 use std::thread;
 
 use anyhow::{Context, Result};
 use warren_host::test_logs;
 
-use super::Broker;
+use super::{program, remove_inherited_settings};
 use crate::pki::{Authority, Volume};
 
 /// A CA, the certificate of the brokers, and the password of `guest`.
@@ -62,6 +63,18 @@ impl PodFiles {
     /// # Errors
     /// The sidecar does not start.
     pub fn start_sidecar_with(&self, port: u16, flags: &[&str]) -> Result<PodSidecar> {
+        self.spawn_sidecar(program()?, port, flags)
+    }
+
+    /// Like [`Self::start_sidecar`], with another `warren` than this checkout's.
+    ///
+    /// # Errors
+    /// The sidecar does not start.
+    pub fn start_sidecar_of(&self, program: &Path, port: u16) -> Result<PodSidecar> {
+        self.spawn_sidecar(program, port, &[])
+    }
+
+    fn spawn_sidecar(&self, program: &Path, port: u16, flags: &[&str]) -> Result<PodSidecar> {
         let arguments = [
             "sidecar",
             "--upstream",
@@ -75,7 +88,10 @@ impl PodFiles {
             "--ca",
             &self.path("ca.crt"),
         ];
-        let mut process = Broker::command(&arguments)?
+        let mut command = Command::new(program);
+        remove_inherited_settings(&mut command);
+        let mut process = command
+            .args(arguments)
             .args(flags)
             .stdin(Stdio::null())
             .stderr(Stdio::piped())

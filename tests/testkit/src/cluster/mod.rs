@@ -7,6 +7,7 @@ mod resize;
 mod service;
 
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use credentials::{NodeCertificate, secret_setting};
@@ -16,6 +17,7 @@ use serde_json::Value;
 pub use service::Service;
 
 use crate::broker::{Broker, DataDirectory, HTTP_OK, LEADS, PORTS_ARE_OPEN, Settings};
+use crate::machine::MemoryGroup;
 use crate::machine::process::{HANG, retry, wait_until};
 use crate::machine::reserved_port::ReservedPort;
 
@@ -38,10 +40,14 @@ pub struct Cluster {
 struct Node {
     directory: DataDirectory,
     config: String,
+    /// The node's `warren`. `None` selects this checkout's.
+    program: Option<PathBuf>,
     /// Ports for AMQP, metrics and the management API.
     ports: [ReservedPort; 3],
     /// `None`: the node is stopped.
     broker: Option<Broker>,
+    /// Dropped after the broker, which runs in it.
+    memory: Option<MemoryGroup>,
 }
 
 impl Cluster {
@@ -74,6 +80,23 @@ impl Cluster {
         for directory in directories {
             let config = member_config(nodes.len(), &addresses, config, keys);
             nodes.push(Node::new(directory, config)?);
+        }
+        Self::start_nodes(nodes, ports, None)
+    }
+
+    /// Like [`Self::start_with`], with another `warren` than this checkout's.
+    ///
+    /// # Errors
+    /// As for [`Self::start`].
+    pub fn start_program(count: usize, program: &Path, config: &str) -> Result<Self> {
+        let ports = reserve_ports(count)?;
+        let addresses: Vec<_> = ports.iter().map(|port| port.address).collect();
+        let mut nodes = Vec::new();
+        for number in 0..count {
+            let config = member_config(number, &addresses, config, "");
+            let mut node = Node::new(DataDirectory::new()?, config)?;
+            node.program = Some(program.to_owned());
+            nodes.push(node);
         }
         Self::start_nodes(nodes, ports, None)
     }
@@ -168,22 +191,47 @@ impl Cluster {
         let Node {
             directory,
             config,
+            program,
             ports,
             broker,
+            memory,
         } = &mut self.nodes[node];
+        let program = program.as_deref().map(Path::as_os_str);
         let settings = Settings {
             config,
+            program: program.as_slice(),
             addresses: Some([0, 1, 2].map(|port| ports[port].address)),
             node: Some(node),
+            memory: memory.as_ref(),
             ..Settings::default()
         };
         *broker = Some(Broker::start_with(directory, settings)?);
         Ok(())
     }
 
+    /// Selects the `warren` with which a node starts the next time.
+    pub fn set_program(&mut self, node: usize, program: &Path) {
+        self.nodes[node].program = Some(program.to_owned());
+    }
+
+    /// Limits the memory of a stopped node, including its page cache.
+    ///
+    /// # Errors
+    /// As for [`MemoryGroup::new`].
+    pub fn limit_memory(&mut self, node: usize, bytes: u64) -> Result<()> {
+        self.nodes[node].memory = Some(MemoryGroup::new(bytes)?);
+        Ok(())
+    }
+
     /// Adds sections to the configuration with which a node starts the next time.
     pub fn add_sections(&mut self, node: usize, sections: &str) {
         self.nodes[node].config += &format!("\n{sections}");
+    }
+
+    /// Undoes [`Self::add_sections`].
+    pub fn remove_sections(&mut self, node: usize, sections: &str) {
+        let config = &mut self.nodes[node].config;
+        *config = config.replace(sections, "");
     }
 
     /// Returns a running node.
@@ -377,12 +425,14 @@ impl Node {
         Ok(Self {
             directory,
             config,
+            program: None,
             ports: [
                 ReservedPort::new()?,
                 ReservedPort::new()?,
                 ReservedPort::new()?,
             ],
             broker: None,
+            memory: None,
         })
     }
 }

@@ -188,8 +188,21 @@ impl<S: Read + Write> Connection<S> {
         persistent: bool,
         body: &[u8],
     ) -> std::io::Result<()> {
+        self.publish_with(publish, &delivery_mode(persistent), body)
+    }
+
+    /// Publishes a message with these properties on channel 1.
+    ///
+    /// # Errors
+    /// The socket is lost.
+    pub fn publish_with(
+        &mut self,
+        publish: basic::Publish<'_>,
+        properties: &BasicProperties<'_>,
+        body: &[u8],
+    ) -> std::io::Result<()> {
         let mut bytes = Vec::new();
-        encode_publish(publish, persistent, body, &mut bytes);
+        encode_publish(publish, properties, body, &mut bytes);
         self.send_bytes(&bytes)
     }
 
@@ -203,7 +216,7 @@ impl<S: Read + Write> Connection<S> {
     ) -> std::io::Result<()> {
         let mut bytes = Vec::new();
         for (publish, persistent, body) in messages {
-            encode_publish(publish, persistent, &body, &mut bytes);
+            encode_publish(publish, &delivery_mode(persistent), &body, &mut bytes);
         }
         self.send_bytes(&bytes)
     }
@@ -247,7 +260,22 @@ impl<S: Read + Write> Connection<S> {
     /// # Errors
     /// The broker closes the channel.
     pub fn consume(&mut self, queue: &str, no_ack: bool, prefetch_count: u16) -> Result<()> {
-        self.send_consume(queue, no_ack, false, prefetch_count)?;
+        self.send_consume(queue, no_ack, false, prefetch_count, NO_ARGUMENTS)?;
+        self.expect(1, |method| matches!(method, ToClient::BasicConsumeOk(_)))
+    }
+
+    /// Starts a consumer with arguments and manual acknowledgements on channel 1.
+    ///
+    /// # Errors
+    /// The broker closes the channel.
+    pub fn consume_with(
+        &mut self,
+        queue: &str,
+        prefetch_count: u16,
+        write: impl FnOnce(&mut TableBuilder<'_>),
+    ) -> Result<()> {
+        let arguments = TableBuilder::build(write);
+        self.send_consume(queue, false, false, prefetch_count, Table::new(&arguments))?;
         self.expect(1, |method| matches!(method, ToClient::BasicConsumeOk(_)))
     }
 
@@ -259,7 +287,7 @@ impl<S: Read + Write> Connection<S> {
         const ACCESS_REFUSED: u16 = ReplyCode::AccessRefused.code();
         const RETRY_INTERVAL: Duration = Duration::from_millis(1);
         loop {
-            self.send_consume(queue, false, true, prefetch_count)?;
+            self.send_consume(queue, false, true, prefetch_count, NO_ARGUMENTS)?;
             let mut is_refused = false;
             self.expect(1, |method| {
                 is_refused = matches!(method, ToClient::ChannelClose(close) if close.reply_code == ACCESS_REFUSED);
@@ -280,6 +308,7 @@ impl<S: Read + Write> Connection<S> {
         no_ack: bool,
         exclusive: bool,
         prefetch_count: u16,
+        arguments: Table<'_>,
     ) -> Result<()> {
         let qos = basic::Qos {
             prefetch_size: 0,
@@ -295,7 +324,7 @@ impl<S: Read + Write> Connection<S> {
             no_ack,
             exclusive,
             no_wait: false,
-            arguments: NO_ARGUMENTS,
+            arguments,
         };
         Ok(self.send(1, ToServer::BasicConsume(consume))?)
     }
@@ -386,13 +415,21 @@ fn declare_durable(queue: &str) -> queue::Declare<'_> {
     }
 }
 
-/// Appends the frames of a publish on channel 1.
-fn encode_publish(publish: basic::Publish<'_>, persistent: bool, body: &[u8], out: &mut Vec<u8>) {
-    ToServer::BasicPublish(publish).encode(1, out);
-    let properties = BasicProperties {
+fn delivery_mode(persistent: bool) -> BasicProperties<'static> {
+    BasicProperties {
         delivery_mode: persistent.then_some(2),
         ..BasicProperties::default()
-    };
-    encode_header(1, body.len() as u64, &properties, out);
+    }
+}
+
+/// Appends the frames of a publish on channel 1.
+fn encode_publish(
+    publish: basic::Publish<'_>,
+    properties: &BasicProperties<'_>,
+    body: &[u8],
+    out: &mut Vec<u8>,
+) {
+    ToServer::BasicPublish(publish).encode(1, out);
+    encode_header(1, body.len() as u64, properties, out);
     encode_body_frames(1, body, FRAME_MAX, out);
 }

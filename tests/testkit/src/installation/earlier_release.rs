@@ -1,5 +1,6 @@
-//! The broker of an earlier commit, for tests of upgrades. It is built once, and then found in the cache.
+//! The release that the upgrade tests start from. It is built once from the repository's history, and then found in the cache.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -9,67 +10,119 @@ use warren_images::Architecture;
 
 use crate::cache::{Lock, cache_directory};
 use crate::command::output_of;
-use crate::release::{BROKER, BuiltImage, programs_directory, workspace};
+use crate::installation::{NAMESPACE, TIMEOUT};
+use crate::kubernetes::Kubernetes;
+use crate::release::{BROKER, BuiltImage, SIDECAR, VERSION, VOLUME, programs_directory, workspace};
 
-/// Builds the image `earlier/broker` from `commit`, or finds it in the cache. The first build takes about ten minutes on
-/// two CPUs.
-///
-/// # Errors
-/// The repository does not contain the commit, or its broker does not compile.
-pub fn broker_image(commit: &str) -> Result<PathBuf> {
-    let directory = cache_directory()?.join("earlier");
-    let archive = directory.join(format!("{commit}.tar"));
-    let _lock = Lock::of(
-        &directory.join("lock"),
-        "another process builds an earlier release",
-    )?;
-    if !archive.exists() {
-        eprintln!("building the broker of commit {commit}");
-        let builds = directory.join("builds");
-        // A killed build leaves some gigabytes.
-        std::fs::remove_dir_all(&builds).ok();
-        std::fs::create_dir_all(&builds)?;
-        let sources = TempDir::new_in(&builds).context("make a directory for the sources")?;
-        let programs = build(commit, sources.path())
-            .with_context(|| format!("build the broker of commit {commit}"))?;
-        let written = directory.join("new.tar");
-        BuiltImage::write(
-            "earlier",
-            "broker",
-            Architecture::host()?,
-            &programs,
-            written.clone(),
-        )?;
-        std::fs::rename(written, &archive)?;
-    }
-    Ok(archive)
+/// The commit that froze the formats. Every later one must be able to upgrade from it, and to roll back to it.
+pub const FROZEN_COMMIT: &str = "bad9d50991de3626f7a9f3e550de4ce731136e12";
+
+const PROGRAMS: [&str; 4] = [BROKER, SIDECAR, VOLUME, "warren-operator"];
+
+/// The first part of the images' names. It tells them from this checkout's images, which have the same tag.
+const REPOSITORY: &str = "earlier";
+
+/// The unoptimised programs and the Helm chart of [`FROZEN_COMMIT`].
+#[derive(Debug)]
+pub struct EarlierRelease {
+    /// Contains the [`PROGRAMS`] and the directory `chart`.
+    directory: PathBuf,
 }
 
-/// Returns the directory of the programs.
-fn build(commit: &str, sources: &Path) -> Result<PathBuf> {
-    let packed = sources.join("sources.tar");
-    let git = |arguments: &[&str]| {
-        output_of(Command::new("git").args(arguments).current_dir(workspace()))
-    };
-    git(&["archive", "--output", &packed.display().to_string(), commit])?;
+impl EarlierRelease {
+    /// Builds the release, unless the cache has it. The build takes about ten minutes on two CPUs.
+    ///
+    /// # Errors
+    /// The clone lacks the commit, or the commit does not compile.
+    pub fn build() -> Result<Self> {
+        let cache = cache_directory()?.join("earlier");
+        let directory = cache.join(FROZEN_COMMIT);
+        let _lock = Lock::of(
+            &cache.join("lock"),
+            "another process builds the earlier release",
+        )?;
+        if !directory.exists() {
+            eprintln!("building commit {FROZEN_COMMIT}");
+            let scratch = cache.join("build");
+            // A killed build leaves some gigabytes.
+            fs::remove_dir_all(&scratch).ok();
+            let built =
+                build_in(&scratch).with_context(|| format!("build commit {FROZEN_COMMIT}"))?;
+            fs::rename(built, &directory)?;
+            fs::remove_dir_all(&scratch)?;
+        }
+        Ok(Self { directory })
+    }
+
+    /// Returns the path of `warren`.
+    pub fn broker(&self) -> PathBuf {
+        self.directory.join(BROKER)
+    }
+
+    /// Returns the name of the image with the broker and the sidecar.
+    pub fn broker_image(&self) -> String {
+        format!("{REPOSITORY}/broker:{VERSION}")
+    }
+
+    /// Loads the images, installs the chart, and waits until the operator is ready.
+    ///
+    /// # Errors
+    /// The chart is already installed, or the operator is not ready in time.
+    pub fn install(&self, kubernetes: &Kubernetes) -> Result<()> {
+        let images = TempDir::new().context("make a directory for the images")?;
+        for part in ["broker", "operator"] {
+            let archive = images.path().join(format!("{part}.tar"));
+            let architecture = Architecture::host()?;
+            let image =
+                BuiltImage::write(REPOSITORY, part, architecture, &self.directory, archive)?;
+            kubernetes.load_image(&image.archive)?;
+        }
+        let chart = self.directory.join("chart").display().to_string();
+        let operator = format!("--set=image.repository={REPOSITORY}/operator,image.tag={VERSION}");
+        let broker =
+            format!("--set=brokerImage.repository={REPOSITORY}/broker,brokerImage.tag={VERSION}");
+        let install = ["install", "warren", &chart, &operator, &broker];
+        let options = ["-n", NAMESPACE, "--create-namespace", "--wait", TIMEOUT];
+        kubernetes.helm(&[install, options].concat()).map(drop)
+    }
+}
+
+/// Unpacks and compiles the commit in the new directory `scratch`. Returns a subdirectory with the programs and the chart.
+fn build_in(scratch: &Path) -> Result<PathBuf> {
+    let sources = scratch.join("sources");
+    let target = scratch.join("target");
+    let built = scratch.join("built");
+    fs::create_dir_all(&sources)?;
+    fs::create_dir_all(&built)?;
+
+    let archive = scratch.join("sources.tar");
+    output_of(
+        Command::new("git")
+            .args(["archive", FROZEN_COMMIT, "--output"])
+            .arg(&archive)
+            .current_dir(workspace()),
+    )
+    .context(
+        "the upgrade tests need the repository's history; in a shallow clone, run `git fetch --unshallow`",
+    )?;
     output_of(
         Command::new("tar")
-            .arg("--extract")
-            .arg("--file")
-            .arg(&packed)
-            .current_dir(sources),
+            .args(["--extract", "--file"])
+            .arg(&archive)
+            .current_dir(&sources),
     )?;
-    let target = sources.join("target");
     output_of(
         Command::new("cargo")
-            // The package of the sidecar depends on the commit.
-            .args(["build", "--workspace", "--bin", "warren-broker"])
-            .args(["--bin", "warren-sidecar", "--bin", "warren-volume"])
-            .env("CARGO_TARGET_DIR", &target)
-            .current_dir(sources),
+            .args(["build", "--locked", "--workspace", "--target-dir"])
+            .arg(&target)
+            .args(PROGRAMS.map(|program| format!("--bin={program}")))
+            .current_dir(&sources),
     )?;
+
     let programs = programs_directory(&target, "debug");
-    // These commits predate the binary's current name, which the operator starts.
-    std::fs::rename(programs.join("warren-broker"), programs.join(BROKER))?;
-    Ok(programs)
+    for program in PROGRAMS {
+        fs::rename(programs.join(program), built.join(program))?;
+    }
+    fs::rename(sources.join("charts/warren"), built.join("chart"))?;
+    Ok(built)
 }

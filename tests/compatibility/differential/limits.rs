@@ -1,4 +1,5 @@
-//! Measures a queue with an ordering key, beside a plain queue and RabbitMQ's consistent-hash exchange.
+//! Measures a queue with an ordering key, beside a plain queue and RabbitMQ's consistent-hash exchange. Only `make limits`
+//! runs it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -32,7 +33,6 @@ struct Load {
 }
 
 #[test]
-#[ignore = "a measurement; set WARREN_BROKER to an optimised binary"]
 fn measure_ordering_keys() -> Result<()> {
     for (has_hot_key, prefetch) in [(false, 1), (false, 100), (true, 1), (true, 100)] {
         let load = Load {

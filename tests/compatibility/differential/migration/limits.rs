@@ -1,4 +1,5 @@
-//! Messages per second through one shovel and in a migration, and the pause of a cutover.
+//! Messages per second through one shovel and in a migration, and the pause of a cutover. Only `make limits` runs these
+//! measurements.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -14,7 +15,6 @@ use super::{with_each_rabbitmq, with_each_source};
 const MESSAGES: u64 = 500_000;
 
 #[test]
-#[ignore = "a measurement; set WARREN_BROKER to an optimised binary"]
 fn measure_one_shovel() -> Result<()> {
     let directory = DataDirectory::new()?;
     measure("Warren", Broker::start(&directory)?.address, "quorum")?;
@@ -24,7 +24,6 @@ fn measure_one_shovel() -> Result<()> {
 }
 
 #[test]
-#[ignore = "a measurement; set WARREN_BROKER to an optimised binary"]
 fn measure_cutover() -> Result<()> {
     with_each_rabbitmq(|mut server| {
         let begin = Instant::now();

@@ -1,5 +1,4 @@
-//! The loss after a disaster, the speed of a restore, and the cost of a backup. `WARREN_BROKER` should name an optimised
-//! program.
+//! The loss after a disaster, the speed of a restore, and the cost of a backup. Only `make limits` runs these measurements.
 
 use std::net::Ipv4Addr;
 use std::thread::sleep;
@@ -11,7 +10,7 @@ use warren_testkit::{Broker, Cluster, Connection, S3Proxy};
 
 use crate::setup::{Node, Publisher, Store, archived};
 
-/// The variable with the size of the backlog in MB. Default: 10,000.
+/// The variable with the size of the backlog in MB. The test needs three times as much disk space. Default: 2,000.
 const MEGABYTES: &str = "BACKLOG_MEGABYTES";
 
 /// Messages per second.
@@ -19,7 +18,6 @@ const RATE: u64 = 20_000;
 
 /// Kills three nodes at five different times, and counts the confirmed messages that their backup lacks.
 #[test]
-#[ignore = "takes minutes, and needs an idle machine"]
 fn measure_loss_after_a_disaster() -> Result<()> {
     let server = SeaweedFs::start()?;
     let proxy = S3Proxy::start(&server, Ipv4Addr::LOCALHOST.into())?;
@@ -47,9 +45,8 @@ fn measure_loss_after_a_disaster() -> Result<()> {
 
 /// Starts the backup of a backlog, so that the broker has no other work, and restores it.
 #[test]
-#[ignore = "takes minutes, and needs 30 GB on an idle machine"]
 fn measure_cost_and_restore() -> Result<()> {
-    let megabytes: u64 = std::env::var(MEGABYTES).map_or(Ok(10_000), |text| text.parse())?;
+    let megabytes: u64 = std::env::var(MEGABYTES).map_or(Ok(2_000), |text| text.parse())?;
     let server = SeaweedFs::start()?;
     let proxy = S3Proxy::start(&server, Ipv4Addr::LOCALHOST.into())?;
     let store = Store::behind(&proxy, "backlog")?;
