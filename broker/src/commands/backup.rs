@@ -26,7 +26,7 @@ Examples:
 #[derive(Debug, Subcommand)]
 pub(super) enum BackupCommand {
     #[command(flatten)]
-    Remote(RemoteBackupCommand),
+    Remote(Box<RemoteBackupCommand>),
     /// Show the earliest and latest recovery points, and any gaps between them. Downloads no messages.
     List(Source),
     /// Download a backup or one recovery point, verify its checksums, and count its queues and messages. Needs no disk space.

@@ -185,6 +185,7 @@ data:
 
     [log]
     checkpoint_bytes = 67108864
+    quarantine = ["3:1234:9f3a01c2"]
     segment_bytes = 67108864
 
     [logging]

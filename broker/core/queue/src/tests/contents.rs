@@ -1,8 +1,6 @@
 //! Counts, limits, purges and deletions for each state of a message.
 
-use super::dead_letters::{
-    dead_lettering, return_all_dead_letters, with_undeliverable_dead_letters,
-};
+use super::dead_letters::{dead_lettering, return_all_dead_letters};
 use super::statistics::statistics;
 use super::*;
 use crate::limits::{DEAD_LETTER_RETRY_MILLIS, DEAD_LETTERS_IN_FLIGHT};

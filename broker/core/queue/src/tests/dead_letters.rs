@@ -262,7 +262,7 @@ fn purge_does_not_dead_letter() {
 }
 
 /// A queue with `more` dead letters than fit in flight. The router returns all of them at each attempt.
-pub(super) fn with_undeliverable_dead_letters(settings: QueueSettings, more: usize) -> World {
+fn with_undeliverable_dead_letters(settings: QueueSettings, more: usize) -> World {
     let must_arrive = QueueSettings {
         dead_lettering: DeadLettering::AtLeastOnce,
         ..settings
