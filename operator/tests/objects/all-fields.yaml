@@ -483,7 +483,7 @@ metadata:
   annotations:
     warrenmq.dev/operator: warren/warren
     warrenmq.dev/release: "0.1.0"
-    warrenmq.dev/request: 348b1c9e4419e836
+    warrenmq.dev/request: a401f3b3198f2d90
   labels:
     app.kubernetes.io/component: broker
     app.kubernetes.io/managed-by: warren-operator
@@ -512,7 +512,7 @@ spec:
     metadata:
       annotations:
         example.com/backup: "true"
-        warrenmq.dev/config-hash: 6b687d8fde1b13d7
+        warrenmq.dev/config-hash: 701e656cb0f8c1a3
         warrenmq.dev/service-account-hash: 4a7f124822729731
       labels:
         app.kubernetes.io/component: broker

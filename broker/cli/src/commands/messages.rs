@@ -471,7 +471,7 @@ impl Discard {
 }
 
 impl Purge {
-    /// Deletes all messages except unacknowledged ones.
+    /// Deletes all messages except unacknowledged ones and pending dead letters.
     pub(super) fn run(&self) -> anyhow::Result<()> {
         let QueueName { queue, vhost } = &self.queue;
         let path = format!("{}/contents", self.queue.name().path());
@@ -491,7 +491,7 @@ impl Purge {
                 .error(
                     2,
                     reason,
-                    "add --yes to purge it. Unacknowledged messages are kept",
+                    "add --yes to purge it. Unacknowledged messages and pending dead letters are kept",
                 )
                 .into());
         }

@@ -96,7 +96,7 @@ pub enum RemoteCommand {
     /// Send dead letters back to the queues they came from.
     #[command(after_help = messages::REPLAY_EXAMPLES)]
     Replay(messages::Replay),
-    /// Delete all of a queue's messages, except unacknowledged ones.
+    /// Delete the messages that are waiting for a consumer.
     #[command(after_help = messages::PURGE_EXAMPLES)]
     Purge(messages::Purge),
     /// Move messages to another queue or broker, or change a queue's type or arguments.

@@ -99,7 +99,7 @@ enum Command {
     Discard(InPod),
     /// Send dead letters back to the queues they came from.
     Replay(InPod),
-    /// Delete all of a queue's messages, except unacknowledged ones.
+    /// Delete the messages that are waiting for a consumer.
     Purge(InPod),
     /// Move messages to another queue.
     Move(InPod),

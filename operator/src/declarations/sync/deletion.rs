@@ -314,7 +314,9 @@ fn deletion_path(object: &BrokerObject, found: &Value) -> String {
 /// Returns the step that lets the operator delete the object.
 fn solution(object: &BrokerObject, found: &Value) -> &'static str {
     match object {
-        BrokerObject::Queue(..) => "stop its consumers and purge it",
+        BrokerObject::Queue(..) => {
+            "stop its consumers, purge it, and let any pending dead letters leave"
+        }
         BrokerObject::Exchange(..) if is_delayed_exchange(found) => {
             "delete it in the broker once it is empty"
         }

@@ -8,6 +8,7 @@ use super::{Shard, ShardContext};
 use crate::body_reader::BodyReader;
 use crate::event::{Event, ShardOutput};
 use crate::input::ShardInput;
+use crate::limits::DEAD_LETTER_RETRY_MILLIS;
 use crate::{Queue, QueueSettings};
 
 impl Shard {
@@ -195,7 +196,8 @@ impl Shard {
             } => self.get(queue, holder, no_ack, shard_context),
             ShardInput::RestartExpiry { queue } => {
                 self.visit::<false, _>(queue, shard_context, |queue, context| {
-                    queue.record_use(context.now_ms);
+                    // The extra time keeps a queue with a very short period from expiring again at once.
+                    queue.record_use(context.now_ms + DEAD_LETTER_RETRY_MILLIS);
                 });
             }
             ShardInput::Count { queue, connection } => {

@@ -160,18 +160,8 @@ export async function confirmLateMessages(form, target, field, shown) {
   if (current[field] > 0) requireConsent(form, 'New messages have arrived and will also be deleted.');
 }
 
-function purge({
-  name,
-  target,
-  messages_ready: ready,
-  messages_delayed: delayed = 0,
-  messages_dlx: dead = 0,
-  messages_unacknowledged: held,
-}) {
-  const waiting = delayed + dead;
-  const others = waiting
-    ? ` It also deletes up to ${counted(waiting, 'message')} waiting to be retried or dead-lettered.`
-    : '';
+function purge({ name, target, messages_ready: ready, messages_delayed: delayed = 0, messages_unacknowledged: held }) {
+  const others = delayed ? ` It also deletes up to ${counted(delayed, 'message')} waiting to be retried.` : '';
   const kept = held ? ` Consumers keep ${counted(held, 'unacknowledged message')}.` : '';
   return {
     title: `Purge ${name}?`,
