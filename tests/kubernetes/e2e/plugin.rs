@@ -105,7 +105,7 @@ pub(crate) fn plugin(kubernetes: &Kubernetes) -> Result<Command> {
     remove_inherited_settings(&mut command);
     command
         .arg0("kubectl-warren")
-        .env("KUBECONFIG", kubernetes.kubeconfig())
+        .envs(kubernetes.client_environment())
         .env("PATH", std::env::join_paths(directories)?);
     Ok(command)
 }

@@ -99,7 +99,7 @@ fn bash(kubernetes: &Kubernetes) -> Result<Command> {
     ));
     let mut bash = Command::new("timeout");
     bash.args(["10m", "bash"])
-        .env("KUBECONFIG", kubernetes.kubeconfig())
+        .envs(kubernetes.client_environment())
         .env("PATH", std::env::join_paths(path)?);
     Ok(bash)
 }

@@ -367,6 +367,11 @@ impl Kubernetes {
         client(&self.programs, name, &self.kubeconfig)
     }
 
+    /// Returns the environment variables of [`Self::client`], for a program that calls kubectl or Helm itself.
+    pub fn client_environment(&self) -> Vec<(&'static str, PathBuf)> {
+        client_environment(&self.kubeconfig)
+    }
+
     fn of(name: &str, programs: Programs, running: Running) -> Self {
         let kubeconfig = match &running {
             Running::Kind(kubernetes) => kubernetes.kubeconfig(),
@@ -383,16 +388,20 @@ impl Kubernetes {
 
 fn client(programs: &Programs, name: &str, kubeconfig: &Path) -> Command {
     let mut command = Command::new(programs.path(name));
-    command.env("KUBECONFIG", kubeconfig);
-    for variable in [
-        "KUBECACHEDIR",
-        "HELM_CACHE_HOME",
-        "HELM_CONFIG_HOME",
-        "HELM_DATA_HOME",
-    ] {
-        command.env(variable, kubeconfig.with_file_name("client-cache"));
-    }
+    command.envs(client_environment(kubeconfig));
     command
+}
+
+/// Test clusters reuse addresses, so a shared cache would give kubectl the API versions of an earlier cluster.
+fn client_environment(kubeconfig: &Path) -> Vec<(&'static str, PathBuf)> {
+    let cache = kubeconfig.with_file_name("client-cache");
+    vec![
+        ("KUBECONFIG", kubeconfig.to_owned()),
+        ("KUBECACHEDIR", cache.clone()),
+        ("HELM_CACHE_HOME", cache.clone()),
+        ("HELM_CONFIG_HOME", cache.clone()),
+        ("HELM_DATA_HOME", cache),
+    ]
 }
 
 /// The provider of the cluster in this directory, if there is one.
