@@ -2,18 +2,35 @@
 
 use std::ffi::OsStr;
 use std::fs;
+use std::process::Output;
 
 use anyhow::{Result, bail, ensure};
 use serde_json::{Value, json};
-use warren_testkit::{Broker, Cluster, Connection, DataDirectory, to_queue};
+use warren_testkit::{
+    Broker, Cluster, Connection, DataDirectory, request_as, to_exchange, to_queue,
+};
 
 use super::connect_publisher;
 use super::recovery::recover;
 
 /// Makes the first shard entry that `is_it` accepts undecodable, as a bug in the broker might, and returns its name.
 ///
-/// The entry then announces one command too many, but its checksums are valid. See `warren_storage::segment` for the layout.
+/// The entry then announces one command too many, but its checksums are valid.
 fn poison(directory: &DataDirectory, is_it: impl Fn(&[u8]) -> bool) -> Result<String> {
+    edit_entry(directory, |shard, entry| {
+        let is_poisoned = shard != 0 && is_it(entry);
+        entry[0] += u8::from(is_poisoned);
+        is_poisoned
+    })
+}
+
+/// Calls `edit` with the shard and the bytes of each entry until it returns true, and returns that entry's name.
+///
+/// Updates the entry's checksums. See `warren_storage::segment` for the layout.
+fn edit_entry(
+    directory: &DataDirectory,
+    mut edit: impl FnMut(u16, &mut [u8]) -> bool,
+) -> Result<String> {
     let path = directory.path().join("log/wal-00000000");
     let mut segment = fs::read(&path)?;
     let epoch = segment[48..56].to_vec();
@@ -22,9 +39,8 @@ fn poison(directory: &DataDirectory, is_it: impl Fn(&[u8]) -> bool) -> Result<St
         let (header, rest) = segment[offset..].split_at_mut(40);
         let len = u32::from_le_bytes(header[4..8].try_into()?) as usize;
         let payload = &mut rest[..len];
-        let is_shard_entry = header[2] == 1 && header[16..18] != [0, 0];
-        if is_shard_entry && is_it(payload) {
-            payload[0] += 1;
+        let shard = u16::from_le_bytes(header[16..18].try_into()?);
+        if header[2] == 1 && edit(shard, payload) {
             let checksum = crc32c::crc32c(payload);
             header[8..12].copy_from_slice(&checksum.to_le_bytes());
             let place = [&[0; 4][..], &epoch, &(offset as u32).to_le_bytes()].concat();
@@ -69,15 +85,19 @@ fn bodies(broker: &Broker) -> Result<Vec<String>> {
     Ok(bodies)
 }
 
-/// Returns the payloads that `warren log export` finds for the record.
-fn exported(directory: &DataDirectory, record: &str) -> Result<Vec<Value>> {
+/// Runs `warren log export` for the record.
+fn export(directory: &DataDirectory, record: &str) -> Result<Output> {
     let [term, index, _] = record.split(':').collect::<Vec<_>>()[..] else {
         bail!("{record} is not a record");
     };
     let name = format!("quarantined-{index}-{index}-term-{term}");
     let words = ["log", "export", &name, "--data-dir"].map(OsStr::new);
-    let output = Broker::output(&[&words[..], &[directory.path().as_os_str()]].concat())?;
-    let lines = String::from_utf8(output.stdout)?;
+    Broker::output(&[&words[..], &[directory.path().as_os_str()]].concat())
+}
+
+/// Returns the payloads that `warren log export` finds for the record.
+fn exported(directory: &DataDirectory, record: &str) -> Result<Vec<Value>> {
+    let lines = String::from_utf8(export(directory, record)?.stdout)?;
     let payload = |line| Ok(serde_json::from_str::<Value>(line)?["payload"].take());
     lines.lines().map(payload).collect()
 }
@@ -112,6 +132,77 @@ fn single_broker_names_the_record_and_loses_only_its_messages() -> Result<()> {
     broker.kill()?;
     Broker::start_with_config(&directory, &setting(&record))?.kill()?;
     assert_eq!(bodies(&Broker::start(&directory)?)?, ["before", "after"]);
+    Ok(())
+}
+
+#[test]
+fn broker_names_the_queues_whose_acknowledgements_are_undone() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
+    publish_three(&broker)?;
+    let mut client = connect_publisher(broker.address, "orders")?;
+    client.get("orders")?;
+    // The confirm shows that the acknowledgement is on disk too.
+    client.publish(to_queue("orders"), true, b"last")?;
+    client.wait_for_confirms(1)?;
+    broker.kill()?;
+    let record = poison(&directory, has_poison_message)?;
+    let broker = Broker::start_with_config(&directory, &setting(&record))?;
+    assert_eq!(bodies(&broker)?, ["before", "after", "last"]);
+    broker.wait_for_line(|line| line["queue"] == "orders" && line["returned"] == 1)?;
+    Ok(())
+}
+
+#[test]
+fn broker_names_a_quarantined_change_to_the_definitions() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
+    broker.put(
+        "/api/users/poison",
+        &json!({"password": "secret", "tags": ""}),
+    )?;
+    broker.kill()?;
+    let record = edit_entry(&directory, |shard, entry| {
+        shard == 0 && has_poison_message(entry)
+    })?;
+    let broker = Broker::start_with_config(&directory, &setting(&record))?;
+    broker.wait_for_line(|line| {
+        let change = line["change"].as_str().unwrap_or_default();
+        change.contains("PutUser") && change.contains("poison")
+    })?;
+    Ok(())
+}
+
+#[test]
+fn export_fails_if_another_record_holds_the_body() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
+    let mut client = connect_publisher(broker.address, "orders")?;
+    client.declare_queue("audit", true, false)?;
+    for queue in ["orders", "audit"] {
+        let path = format!("/api/bindings/%2F/e/amq.fanout/q/{queue}");
+        request_as(
+            "guest:guest",
+            broker.management,
+            "POST",
+            &path,
+            Some(&json!({})),
+        )?;
+    }
+    let body = b"body".repeat(10_000);
+    client.publish(to_exchange("amq.fanout", "poison"), true, &body)?;
+    client.wait_for_confirms(1)?;
+    broker.kill()?;
+    // The entry after the one with the body refers to it.
+    let mut has_seen_body = false;
+    let record = edit_entry(&directory, |_, entry| {
+        std::mem::replace(&mut has_seen_body, entry.len() > body.len())
+    })?;
+    let _broker = Broker::start_with_config(&directory, &setting(&record))?;
+    let output = export(&directory, &record)?;
+    let error = String::from_utf8(output.stderr)?;
+    assert_eq!(output.status.code(), Some(1));
+    ensure!(error.contains("another queue's copy: 1"), "{error}");
     Ok(())
 }
 

@@ -51,5 +51,5 @@ mod tests;
 mod ui;
 mod vhost_warnings;
 
-pub use quarantine::export_quarantined;
+pub use quarantine::{Omitted, export_quarantined};
 pub use startup::Admin;

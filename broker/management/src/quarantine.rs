@@ -1,5 +1,7 @@
 //! Exports messages from [quarantined](warren_storage::quarantine) log records.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 use warren_engine::node_log::log::location;
 use warren_model::command::{
@@ -11,8 +13,17 @@ use warren_transfer::message;
 
 use crate::routes::messages::{PayloadFormat, to_json as message_json};
 
+/// What [`export_quarantined`] could not export.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Omitted {
+    /// Records that are corrupt or can't be decoded.
+    pub records: u64,
+    /// Messages that were routed to several queues, and whose body is stored outside the quarantined records.
+    pub messages: u64,
+}
+
 /// Calls `visit` with each message in the quarantined records called `name`, in the management API's JSON format.
-/// Returns the number of unreadable records.
+/// Returns what it had to leave out.
 ///
 /// # Errors
 /// Fails if the files can't be read or were written by an incompatible version.
@@ -20,8 +31,9 @@ pub fn export_quarantined(
     files: &impl Files,
     name: &str,
     mut visit: impl FnMut(Value),
-) -> Result<u64, OpenError> {
-    let mut unreadable = 0;
+) -> Result<Omitted, OpenError> {
+    let mut omitted = Omitted::default();
+    let mut exported = HashSet::new();
     read_quarantined(files, name, |found| {
         let (place, payload) = match found {
             Recovered::Record {
@@ -31,7 +43,7 @@ pub fn export_quarantined(
                 payload,
                 ..
             } => {
-                unreadable += u64::from(check_format(tag, &payload).is_err());
+                omitted.records += u64::from(check_format(tag, &payload).is_err());
                 (location(position).stamped(stamp), payload)
             }
             Recovered::Corrupt {
@@ -40,7 +52,7 @@ pub fn export_quarantined(
                 payload,
                 ..
             } => {
-                unreadable += 1;
+                omitted.records += 1;
                 (location(position).stamped(stamp), payload)
             }
             Recovered::Snapshot(_) => return,
@@ -49,14 +61,15 @@ pub fn export_quarantined(
         for (publish, at) in intact_publishes(place, &payload) {
             let start = (at.offset - place.at.offset) as usize;
             let command = payload.slice(start..start + publish.len());
-            if publish.link().is_none()
-                && let Ok(message) = Message::from_log(&command, at.stamped(place.stamp))
-            {
+            if let Some(body) = publish.link() {
+                omitted.messages += u64::from(!exported.contains(&body));
+            } else if let Ok(message) = Message::from_log(&command, at.stamped(place.stamp)) {
+                exported.insert(at);
                 visit(to_json(&message));
             }
         }
     })?;
-    Ok(unreadable)
+    Ok(omitted)
 }
 
 /// Checks that a record with messages can be decoded completely.

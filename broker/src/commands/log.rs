@@ -9,7 +9,7 @@ use warren_cli::data_directory::DataDirectory;
 use warren_cli::error::CommandError;
 use warren_cli::output::{Format, OutputFlags};
 use warren_cli::stdout;
-use warren_management::export_quarantined;
+use warren_management::{Omitted, export_quarantined};
 use warren_storage::inspection::Tail;
 use warren_storage::segment::file_name;
 use warren_storage::{Inspection, OpenError, ReadOnlyDirectory, inspect, quarantined_names};
@@ -91,12 +91,16 @@ impl Export {
                 printed = stdout::print(format!("{message}\n").as_bytes());
             }
         };
-        let skipped = export_quarantined(&files, &self.name, print).map_err(unreadable)?;
+        let omitted = export_quarantined(&files, &self.name, print).map_err(unreadable)?;
         printed?;
-        if skipped == 0 {
+        if omitted == Omitted::default() {
             return Ok(());
         }
-        let why = format!("{skipped} records are corrupt or in an unsupported format");
+        let Omitted { records, messages } = omitted;
+        let why = format!(
+            "records that are corrupt or in an unsupported format: {records}; messages whose body is stored with another \
+             queue's copy: {messages}"
+        );
         let hint = "the output contains every message that could still be read";
         Err(CommandError::new("some messages are unreadable", 1, why, hint).into())
     }

@@ -1,6 +1,7 @@
 //! Takes snapshots of a shard, and restores it from a snapshot and the message log.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use warren_model::command::{
@@ -198,6 +199,11 @@ impl Shard {
         }
     }
 
+    /// Returns how many settled messages are back in each queue, because the replay ignored their settlement after a lost entry.
+    pub fn take_undone_settlements(&mut self) -> BTreeMap<QueueId, u64> {
+        core::mem::take(&mut self.undone_settlements)
+    }
+
     fn replay_command(
         &mut self,
         command: Command<'_>,
@@ -207,8 +213,13 @@ impl Shard {
         let publishers = &mut self.publishers[BatchKind::Logged as usize];
         match command {
             Command::Publish(publish) => self.replay_publish(publish, location, time_ms)?,
-            Command::Settle { .. } | Command::Failed { .. } | Command::Claimant(..)
-                if self.has_lost_entries => {}
+            Command::Settle { queue, ranges } if self.has_lost_entries => {
+                let undone = self.undone_settlements.entry(queue).or_default();
+                for range in ranges {
+                    *undone = undone.saturating_add(range.len);
+                }
+            }
+            Command::Failed { .. } | Command::Claimant(..) if self.has_lost_entries => {}
             Command::Claimant(queue, change) => {
                 if let Some(queue) = self.queues.get_mut(&queue) {
                     queue.replay_claimant(change);

@@ -1,16 +1,15 @@
 //! Quarantines [poison records](warren_engine::node_log::quarantine) once the other nodes can read the result.
 
-use std::mem;
 use std::time::Duration;
 
 use anyhow::Result;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
-use tracing::warn;
 use warren_engine::node_log::format::Format;
 use warren_engine::node_log::log::OpenedLog;
 use warren_engine::node_log::quarantine;
 use warren_replication::SharedMember;
+use warren_telemetry::problems::ProblemKind;
 
 use super::{Cluster, LocalNode};
 
@@ -48,24 +47,22 @@ impl LocalNode {
         let patience = self
             .consensus
             .read(|member| member.node().election_timeout());
+        let problems = &self.dialer.problems;
         let own = self.dialer.identity.node;
         for node in self.consensus.members().all().filter(|node| *node != own) {
-            let mut has_warned = false;
             let mut last_seen = Instant::now();
             loop {
                 match self.peers.format(node) {
                     Some(supported) if supported >= format => break,
                     Some(_) => {
                         last_seen = Instant::now();
-                        if !mem::replace(&mut has_warned, true) {
-                            warn!(
-                                address = self.peers.last_address(node).as_deref(),
-                                "node {} doesn't support format version {}, which `log.quarantine` needs; upgrade it, or \
-                                 remove the setting. Clients are not served until then",
-                                node.0,
-                                format.0
-                            );
-                        }
+                        let address = self.peers.last_address(node).unwrap_or_default();
+                        let message = format!(
+                            "the leader can't serve clients, because node {} ({address}) doesn't support format version {}, \
+                             which `log.quarantine` needs. Upgrade that node, or stop it until you can",
+                            node.0, format.0
+                        );
+                        problems.set(ProblemKind::CommitsStalled, message);
                     }
                     None if last_seen.elapsed() > patience => break,
                     None => {}
@@ -73,5 +70,6 @@ impl LocalNode {
                 sleep(POLL_INTERVAL).await;
             }
         }
+        problems.clear(ProblemKind::CommitsStalled);
     }
 }

@@ -78,6 +78,7 @@ fn elect_new_node(cluster: &mut Cluster, setting: &str) -> Result<()> {
     start(cluster, FIRST, Version::Current)?;
     wait_for_log(cluster, &[FIRST], "doesn't support format version 2")?;
     let leader = cluster.node(FIRST)?;
+    leader.wait_for_line(|line| line["kind"] == "commits_stalled")?;
     ensure!(!has_served(leader), "{}", cluster.last_lines());
     ensure!(!leader.has_logged(WROTE_RECORD));
     Ok(())

@@ -107,6 +107,8 @@ pub struct Shard {
     /// Set once a replay has hit a lost entry. Sequence numbers in later settlements include the lost messages, so
     /// applying them would remove the wrong ones.
     pub(super) has_lost_entries: bool,
+    /// See [`Self::take_undone_settlements`].
+    pub(super) undone_settlements: BTreeMap<QueueId, u64>,
     /// Only used during a replay.
     pub(super) replayed_duplicates: ReplayedDuplicates,
 }

@@ -1,6 +1,7 @@
 //! Rebuilds the topology and the shards from the log.
 
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use anyhow::Context;
 use tracing::error;
@@ -9,7 +10,7 @@ use warren_model::command::{Moves, intact_publishes};
 use warren_model::{Location, Place, ShardId};
 use warren_queue::{BodyReader, DeleteConditions, Shard, ShardInput, ShardOutput};
 use warren_topology::limits::TopologyLimits;
-use warren_topology::{QueueRecord, QueueType, Topology};
+use warren_topology::{Change, QueueRecord, QueueType, Topology};
 
 use crate::limits::SHARDS;
 use crate::node_log::replay::LogReplay;
@@ -101,6 +102,17 @@ impl RecoveredState {
     pub fn lead(&mut self, bodies: &mut dyn BodyReader) {
         let mut output = ShardOutput::default();
         for (id, shard) in &mut self.shards {
+            for (queue, returned) in shard.take_undone_settlements() {
+                if let Some(queue) = self.topology.queue_by_id(queue) {
+                    error!(
+                        vhost = &*queue.vhost,
+                        queue = &*queue.name,
+                        returned,
+                        "messages that left this queue after a lost record are back in it. If that exceeds a drop-head length \
+                         limit, the queue drops its oldest messages"
+                    );
+                }
+            }
             shard.become_leader();
             if self.expiry_pause_ms > 0 {
                 shard.postpone_expiry(self.expiry_pause_ms);
@@ -171,34 +183,48 @@ impl LogReplay for RecoveredState {
     }
 
     fn quarantined(&mut self, shard: ShardId, place: Place, bytes: &[u8]) {
-        if shard == ShardId::METADATA {
-            error!(
-                "skipping a quarantined record with changes to definitions, such as queues, users or policies"
-            );
-        }
-        let count = || {
-            let mut counts = BTreeMap::<_, u64>::new();
-            for (publish, _) in intact_publishes(place, bytes) {
-                for queue in publish.queues() {
-                    *counts.entry(queue).or_default() += 1;
-                }
-            }
-            counts
-        };
-        // The bug that poisons this record could be in the decoder.
-        let counts = std::panic::catch_unwind(count).unwrap_or_default();
-        for (queue, messages) in counts {
-            if let Some(queue) = self.topology.queue_by_id(queue) {
-                error!(
-                    vhost = &*queue.vhost,
-                    queue = &*queue.name,
-                    messages,
-                    "skipping the messages of a quarantined record"
-                );
-            }
+        // The bug that poisons this record could be in a decoder.
+        let report = AssertUnwindSafe(|| match shard {
+            ShardId::METADATA => report_skipped_changes(bytes),
+            _ => report_skipped_messages(&self.topology, place, bytes),
+        });
+        if !catch_unwind(report).unwrap_or(false) {
+            error!("skipping a quarantined record whose contents can't be fully listed");
         }
         self.lose(Some(shard), place, &[]);
     }
+}
+
+/// Logs the changes in a quarantined entry of the topology. Returns false if it can't decode them all.
+fn report_skipped_changes(mut entry: &[u8]) -> bool {
+    while let Ok((change, len)) = Change::decode(entry) {
+        // `Debug` redacts passwords.
+        error!(?change, "skipping a quarantined change to the definitions");
+        entry = &entry[len..];
+    }
+    entry.is_empty()
+}
+
+/// Logs how many messages each queue loses with a quarantined entry of a shard. Returns false if there may be others.
+fn report_skipped_messages(topology: &Topology, place: Place, entry: &[u8]) -> bool {
+    let mut counts = BTreeMap::<_, u64>::new();
+    for (publish, _) in intact_publishes(place, entry) {
+        for queue in publish.queues() {
+            *counts.entry(queue).or_default() += 1;
+        }
+    }
+    for (queue, messages) in counts {
+        if let Some(queue) = topology.queue_by_id(queue) {
+            error!(
+                vhost = &*queue.vhost,
+                queue = &*queue.name,
+                messages,
+                "skipping the messages of a quarantined record"
+            );
+        }
+    }
+    // A shard without queues only decodes the entry.
+    Shard::new().replay(place, entry).is_ok()
 }
 
 /// Returns the input that creates a queue in its shard.
