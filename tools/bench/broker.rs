@@ -136,8 +136,13 @@ impl<'a> Broker<'a> {
         }
     }
 
+    /// Returns the file with the output of all nodes.
+    pub(crate) fn log(&self) -> PathBuf {
+        self.installation.data.join("broker.log")
+    }
+
     fn launch(&mut self) -> Result<()> {
-        let log = self.installation.data.join("broker.log");
+        let log = self.log();
         self.start_processes(&log)
             .and_then(|()| self.wait_until_ready())
             .with_context(|| format!("{} did not start:{}", self.product, tail(&log)))

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result};
 use warren_testkit::broker::sidecar::Sidecar;
+use warren_testkit::command::tail;
 use warren_testkit::pki::certificates::CA;
 
 use crate::broker::{Broker, PORT, TLS_PORT};
@@ -30,7 +31,7 @@ pub(crate) fn measure(
 ) -> Result<Values> {
     let mut broker = Broker::start(product, scenario, installation)?;
     let load = &parameters.load;
-    match scenario {
+    let values = match scenario {
         Scenario::ColdBacklog => cold_backlog(installation, &mut broker, parameters),
         Scenario::Failover => failover::measure(&mut broker, parameters),
         Scenario::PerfTest => {
@@ -55,7 +56,9 @@ pub(crate) fn measure(
         }
         // The first node is the leader: it bootstraps Warren's cluster, and RabbitMQ puts a queue where it is declared.
         _ => steady(&broker, || load::run(&Endpoint::plain(PORT), load)),
-    }
+    };
+    // The next run overwrites the log.
+    values.inspect_err(|_| eprintln!("  The end of the broker's log:{}", tail(&broker.log())))
 }
 
 /// Runs a load generator, and adds the broker's CPU usage to its results.

@@ -29,8 +29,8 @@ use serde::{Deserialize, Serialize};
 
 /// Name of the queue.
 pub(crate) const QUEUE: &str = "bench";
-/// Time without progress after which a load fails.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+/// Time without progress after which a load fails. RabbitMQ can take minutes to recover a large queue.
+pub(crate) const TIMEOUT: Duration = Duration::from_mins(5);
 /// Interval at which threads check each other's counters.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -212,12 +212,12 @@ pub(crate) fn drain(endpoint: &Endpoint, load: &Load, count: u64) -> Result<Drai
 /// Repeats `attempt` until it succeeds, with pauses that are short enough not to distort a measurement.
 ///
 /// # Errors
-/// It still fails after five minutes. Returns its last error.
+/// It still fails after [`TIMEOUT`]. Returns its last error.
 pub(crate) fn reconnect<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     let begin = Instant::now();
     loop {
         match attempt() {
-            Err(_) if begin.elapsed() < Duration::from_mins(5) => sleep(Duration::from_millis(5)),
+            Err(_) if begin.elapsed() < TIMEOUT => sleep(Duration::from_millis(5)),
             result => return result,
         }
     }
