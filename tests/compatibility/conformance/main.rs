@@ -22,13 +22,13 @@ use warren_testkit::third_party::SuiteProgram;
 const INTRODUCTION: &str = "\
 # Conformance
 
-Written by `make conformance PUBLISH=1`; not edited. All numbers of this page come from one run.
+<!-- `make conformance PUBLISH=1` writes this page. -->
 
-Each suite tests Warren with a client of another project. It runs the tests in the client's package. If there are none, it runs an application
-of this repository that uses the client. Each suite has a new broker in its own network namespace. Versions are pinned, and packages come
-from their registries.
+We test Warren with the test suites of popular AMQP 0-9-1 clients. If a client's package includes no tests, we run a small application \
+of our own with it instead. Each suite gets a new broker.
 
-The last column has the results of the same suite with RabbitMQ 4.3.6, from `make conformance CONFORMANCE=\"--broker rabbitmq\"`.
+For comparison, the last column shows the same suite against RabbitMQ 4.3.6. To repeat that run, use \
+`make conformance CONFORMANCE=\"--broker rabbitmq\"`.
 ";
 
 fn main() -> anyhow::Result<ExitCode> {

@@ -36,10 +36,10 @@ const SUITES: [Suite; 7] = [
 const INTRODUCTION: &str = "\
 # Tools that use the management API
 
-Written by `make management PUBLISH=1`; not edited. All numbers of this page come from one run.
+<!-- `make management PUBLISH=1` writes this page. -->
 
-Each suite is a tool of another project that uses the management API on port 15672. It runs the tests in the tool's package. If there are
-none, it runs tests of this repository. The last column has the results of the same tests with RabbitMQ 4.3.6.
+We test Warren's management API with tools that were written for RabbitMQ, using each tool's own test suite if its package includes one. \
+For comparison, the last column shows the same tests against RabbitMQ 4.3.6.
 ";
 
 fn main() -> anyhow::Result<ExitCode> {
