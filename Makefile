@@ -24,11 +24,12 @@ demo: ## Watch workers scale from zero and a job survive a failover; LOCAL=1 ski
 test: ## Run the unit tests, the simulations and the tests with real brokers; needs only Rust and a C compiler
 	RUST_TEST_THREADS=$$((4 * $$(nproc))) cargo test --no-fail-fast
 
-lint: ## Check formatting, links, licences, dependencies, clippy, rustdoc, the workflows and the UI's types
+lint: ## Check formatting, links, licences, dependencies, clippy, rustdoc, workflows, scripts and the UI's types
 	cargo fmt --all --check
 	$(TOOL) biome check --error-on-warnings --config-path .config/biome-ui.json broker/management/src/ui
 	$(TOOL) tsc --project broker/management/src/ui
 	$(TOOL) actionlint .github/workflows/*.yaml
+	$(TOOL) shellcheck .ci/run tools/*/*.sh
 	@echo "Actions must be pinned to a commit, because their owners can move a tag:"
 	! grep -rE 'uses: [^.]' .github | grep -vE '@[0-9a-f]{40} # v'
 	@$(MAKE) --no-print-directory docs

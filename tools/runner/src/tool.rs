@@ -85,7 +85,7 @@ fn command(program: &str) -> Result<Command> {
         command.arg("-shellcheck").arg(SHELLCHECK.install()?);
         return Ok(command);
     }
-    let package = [BIOME, DENY, LYCHEE, MDBOOK]
+    let package = [BIOME, DENY, LYCHEE, MDBOOK, SHELLCHECK]
         .into_iter()
         .find(|package| package.program == program)
         .with_context(|| format!("{program} is not one of the pinned tools"))?;
