@@ -4,9 +4,6 @@ use std::time::Duration;
 
 use super::Plan;
 
-/// An upper estimate of the bytes per second that everything but the backlog writes to the message log.
-pub(super) const OTHER_BYTES_PER_SECOND: u64 = 1_000_000;
-
 /// The mean size of a message in the backlog.
 const BACKLOG_MESSAGE_BYTES: u64 = 8_192;
 

@@ -32,7 +32,7 @@ use warren_testkit::{
 };
 
 use self::clients::{Addresses, Clients};
-use self::flows::{Flow, OTHER_BYTES_PER_SECOND};
+use self::flows::Flow;
 use self::nemesis::{ALL_FAULTS, MILD_FAULTS, Nemesis};
 use self::samples::Recorder;
 use crate::shared_state::start_seed;
@@ -70,10 +70,9 @@ impl Plan {
     }
 
     fn check_free_space(self) -> Result<()> {
-        // A log holds all writes of one rotation and compaction's copies, until compaction limits it to twice the backlog.
+        // Compaction lets a log grow to almost twice its backlog. A backlog of 10 GB peaked at 17.7 GB.
         let backlog = self.backlog_bytes as f64;
-        let other = (OTHER_BYTES_PER_SECOND * self.rotation().as_secs()) as f64;
-        let log = f64::min(1.3 * backlog + other, 2.0 * backlog) + 0.5e9;
+        let log = 1.8 * backlog + 0.5e9;
         let compressed_backup = 0.25 * backlog;
         let needed = (NODES as f64 * log + compressed_backup) / 1e9;
         let directory = env::temp_dir();
