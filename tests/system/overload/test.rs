@@ -45,13 +45,32 @@ const DEFINITIONS: &str = r#"{
   ]
 }"#;
 
-/// Deletes an object as an administrator, such as `vhosts/tenant` with its queues.
+/// Deletes an object as an administrator, such as `users/tenant`.
 fn delete(broker: &Broker, object: &str) -> Result<()> {
     let path = format!("/api/{object}");
     let (status, answer) = request_as("admin:admin", broker.management, "DELETE", &path, None)?;
     ensure!(
         status == 204,
         "the broker did not delete {object}; its answer: {status} {answer}"
+    );
+    Ok(())
+}
+
+/// Deletes the tenant's virtual host with its queues, and waits until it is gone.
+///
+/// On a busy machine, deleting thousands of queues can outlast the API's response timeout. The broker must finish
+/// the deletion anyway, without another request.
+fn delete_vhost(broker: &Broker) -> Result<()> {
+    let path = "/api/vhosts/tenant";
+    let request = |method| request_as("admin:admin", broker.management, method, path, None);
+    let (status, answer) = request("DELETE")?;
+    if status == 503 && answer["error"] == "timeout" {
+        return wait_until(HANG, || Ok(request("GET")?.0 == 404))
+            .context("the virtual host still exists after the request to delete it timed out");
+    }
+    ensure!(
+        status == 204,
+        "the broker did not delete the virtual host; its answer: {status} {answer}"
     );
     Ok(())
 }
@@ -105,7 +124,7 @@ fn survive(broker: &mut Broker, loads: &[Load], seed: u64) -> Result<(u64, Repor
     }
     // Messages without consumers keep the memory alarm on. The test deletes them as an administrator
     // would. This also closes the tenant's connections.
-    let deleted = tenant.stop_after(|| delete(broker, "vhosts/tenant"));
+    let deleted = tenant.stop_after(|| delete_vhost(broker));
     deleted.with_context(|| format!("delete the tenant after {loads:?}"))?;
     let report = neighbour
         .stop()
@@ -142,7 +161,7 @@ fn spend_in_order(limit: u64, loads: &[Load], seed: u64) -> Result<()> {
             broker = Broker::start_with(&directory, settings)?;
         }
     }
-    delete(&broker, "vhosts/tenant")?;
+    delete_vhost(&broker)?;
     delete(&broker, "users/tenant")?;
     neighbour::purge(broker.address)?;
     let returned = wait_until(HANG, || Ok(broker.anonymous_bytes()? <= allowed));
