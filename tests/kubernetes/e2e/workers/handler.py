@@ -5,7 +5,8 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pika
 
-with pika.BlockingConnection(pika.URLParameters("amqp://localhost")) as connection:
+# "localhost" may not resolve yet: the kubelet rewrites /etc/hosts while it creates the pod's next container.
+with pika.BlockingConnection(pika.URLParameters("amqp://127.0.0.1")) as connection:
     channel = connection.channel()
     channel.confirm_delivery()
     for queue in sys.argv[1:]:
