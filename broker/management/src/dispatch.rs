@@ -229,7 +229,7 @@ impl Dispatcher {
             .await
             .map_err(|_| {
                 ApiError::timeout(
-                    "the request timed out; check the node for resource alarms and health issues",
+                    "the request timed out, but may still take effect; check the node for resource alarms and health issues",
                 )
             })?;
         let response = response?.into_response();
