@@ -1,9 +1,10 @@
 //! Measures the nodes and the clients throughout the soak, and decides whether the measurements level off.
 
+use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::Write;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -182,21 +183,39 @@ fn measure(site: &Site, ledger: &Ledger, rate: f64) -> [Vec<Option<f64>>; PANELS
     let each_broker = |value: &dyn Fn(&Broker) -> Option<f64>| {
         Vec::from_iter((0..NODES).map(|node| value(cluster.node(node).ok()?)))
     };
-    let open_files = |broker: &Broker| {
-        let pid = broker.pid().ok()?.as_raw_nonzero();
-        Some(fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count() as f64)
-    };
     let disk_use = |node| megabytes(cluster.directory(node).occupied_bytes());
     let latencies = ledger.take_latencies();
     let latencies = Vec::from_iter(latencies.iter().map(|it| it.as_secs_f64() * 1e3));
     [
         each_broker(&|broker| megabytes(broker.anonymous_bytes())),
-        each_broker(&open_files),
+        each_broker(&|broker| Some(open_files(broker).ok()? as f64)),
         (0..NODES).map(disk_use).collect(),
         vec![megabytes(site.backup.occupied_bytes())],
         vec![quantile(latencies.clone(), 0.5), quantile(latencies, 0.99)],
         vec![Some(rate)],
     ]
+}
+
+/// Counts the broker's file descriptors, except for each segment's second one.
+///
+/// The broker opens a segment again when it first reads a message from it. After a leader change, the plain count therefore
+/// climbs until the new leader has read the whole backlog once, which would look like a leak.
+fn open_files(broker: &Broker) -> Result<usize> {
+    let pid = broker.pid()?.as_raw_nonzero();
+    let mut descriptors = HashMap::<PathBuf, usize>::new();
+    for entry in fs::read_dir(format!("/proc/{pid}/fd"))? {
+        // The descriptor may have been closed since the directory was read.
+        if let Ok(target) = fs::read_link(entry?.path()) {
+            *descriptors.entry(target).or_default() += 1;
+        }
+    }
+    let mut total = 0;
+    for (path, count) in descriptors {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let is_reopened_segment = name.starts_with("wal-") && count > 1;
+        total += count - usize::from(is_reopened_segment);
+    }
+    Ok(total)
 }
 
 fn quantile(mut values: Vec<f64>, quantile: f64) -> Option<f64> {
