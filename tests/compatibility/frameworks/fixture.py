@@ -1,4 +1,4 @@
-"""The base of the tests of Celery and Spring. mod.rs starts the broker and sets the variables."""
+"""The base of the tests of Celery and Spring. test.rs starts the broker and sets the variables."""
 
 import contextlib
 import json

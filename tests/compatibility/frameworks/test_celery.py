@@ -4,11 +4,11 @@ import json
 import os
 import signal
 import sys
-import threading
 from urllib.parse import quote
 
 import celery_app
 from fixture import HANG_SECONDS, BrokerTest, api, kill, wait_for
+from kombu.exceptions import OperationalError
 
 
 class Run:
@@ -162,23 +162,15 @@ class CeleryTest(BrokerTest):
         api("DELETE", "warren/drains/127.0.0.1")
         self.expect_run("second")
 
-    def test_worker_starts_in_a_full_virtual_host_and_unblocks_the_publisher(self):
-        tasks = 40
-
-        def publish():
-            for _ in range(tasks):
-                self.send("backlog", padding="x" * 50_000)
-
-        def is_blocked():
-            connections = api("GET", f"vhosts/{self.vhost}/connections")
-            return any(connection["state"] == "blocked" for connection in connections)
-
+    def test_full_virtual_host_rejects_confirmed_tasks_and_a_new_worker_drains_it(self):
         self.configure(task_acks_late=True)
         api("PUT", f"vhost-limits/{self.vhost}/max-stored-bytes", {"value": 1_000_000})
-        publisher = threading.Thread(target=publish, daemon=True)
-        publisher.start()
-        wait_for(is_blocked, True)
+        accepted = 0
+        with self.assertRaises(OperationalError):
+            for _ in range(1_000):
+                self.send("backlog", padding="x" * 50_000)
+                accepted += 1
         self.start_worker()
-        for _ in range(tasks):
+        for _ in range(accepted):
             self.expect_run("backlog").finish()
-        wait_for(publisher.is_alive, False)
+        self.wait_for_queue("celery", ready=0, unacked=0)
