@@ -1,4 +1,4 @@
-//! A MessageQueue with a backup in a real S3 server, a restore to an earlier moment, and a planned swap with a standby.
+//! A MessageQueue with a backup in a real S3 server, a point-in-time restore, and a switchover to a standby.
 //! A tenant shares the first broker, and its queues must survive both.
 
 use anyhow::{Result, ensure};
@@ -152,12 +152,16 @@ fn tenant_keeps_its_objects(broker: Queue<'_>) -> Result<()> {
 }
 
 fn tenant_moves_one_queue(broker: Queue<'_>) -> Result<()> {
+    // A Queue only becomes ready in a broker that its namespace has access to. Another ServiceAccount provides that access,
+    // so that the user of the first one remains inherited.
+    let kubernetes = broker.kubernetes;
+    kubernetes.kubectl_in(TENANT, &["create", "serviceaccount", "moved"])?;
+    let access = json!({"serviceAccount": "moved", "consume": ["invoices"]});
+    broker.apply_for_tenant("QueueAccess", "app", access)?;
     broker.declare_tenant_queue("invoices")?;
     broker.wait_for_tenant_queues(&["invoices\t1", "refunds\t1"])?;
     let object = format!("queue/{}-invoices", broker.name);
-    broker
-        .kubernetes
-        .kubectl(&["-n", TENANT, "delete", &object])?;
+    kubernetes.kubectl_in(TENANT, &["delete", &object])?;
     broker.wait_for_tenant_queues(&["refunds\t1"])
 }
 
@@ -205,13 +209,19 @@ impl Queue<'_> {
     }
 
     /// Applies a Queue or QueueAccess of the tenant for this broker, and waits until it is ready.
-    fn declare_for_tenant(self, kind: &str, name: &str, mut spec: Value) -> Result<()> {
+    fn declare_for_tenant(self, kind: &str, name: &str, spec: Value) -> Result<()> {
+        let object = self.apply_for_tenant(kind, name, spec)?;
+        wait_until_ready(self.kubernetes, TENANT, &object)
+    }
+
+    /// Returns the applied object as `kind/name`.
+    fn apply_for_tenant(self, kind: &str, name: &str, mut spec: Value) -> Result<String> {
         let name = format!("{}-{name}", self.name);
         spec["messageQueue"] = json!({"name": self.name, "namespace": NAMESPACE});
         let metadata = json!({"name": name, "namespace": TENANT});
         let object = json!({"apiVersion": "warrenmq.dev/v1beta1", "kind": kind, "metadata": metadata, "spec": spec});
         self.kubernetes.apply(&object.to_string())?;
-        wait_until_ready(self.kubernetes, TENANT, &format!("{kind}/{name}"))
+        Ok(format!("{kind}/{name}"))
     }
 
     fn declare_tenant_queue(self, name: &str) -> Result<()> {
