@@ -16,7 +16,7 @@ pub(crate) const SUITE: Suite = Suite {
     version: "5.7.0",
     covers: "workers: late acknowledgement, revoked and postponed tasks, retries, remote control, events",
     rabbitmq: CaseCounts {
-        passed: 71,
+        passed: 70,
         failed: 0,
         skipped: 3,
     },
@@ -48,10 +48,16 @@ const PACKAGES: &[&str] = &[
     "cryptography==50.0.2",
 ];
 
-const LEFT_OUT: [Exception; 1] = [Exception {
-    case: "t/integration/test_tasks.py::test_trace_log_arguments",
-    reason: "it reads the log of a worker, and fails with every broker",
-}];
+const LEFT_OUT: [Exception; 2] = [
+    Exception {
+        case: "t/integration/test_tasks.py::test_trace_log_arguments",
+        reason: "it reads the log of a worker, and fails with every broker",
+    },
+    Exception {
+        case: "t/integration/test_tasks.py::test_task_replacement::test_replaced_task_nesting_level_0",
+        reason: "it resets its result after sending the task, so it fails whenever the worker is faster",
+    },
+];
 
 fn install(installation: &Installation<'_>) -> Result<()> {
     install_missing(&[("redis-server", "redis-server")])?;
