@@ -22,7 +22,7 @@ pub(crate) enum Profile {
     System,
     /// All tests, including those that take many minutes.
     Long,
-    /// Measurements of an optimised broker, one at a time.
+    /// Measurements, one at a time, of an optimised broker or the one in `WARREN_BROKER`.
     Limits,
     /// The soak, with an optimised broker or the one in `WARREN_BROKER`.
     Soak,
@@ -143,16 +143,15 @@ impl Nextest {
     fn prepare(profile: Profile) -> Result<Self> {
         let program = tool::nextest()?;
         let binaries = Release::programs(release::Profile::Dev)?;
-        let broker = match profile {
-            Profile::Limits if sample::is_full() => {
+        let broker = match (profile, std::env::var_os("WARREN_BROKER")) {
+            (Profile::System | Profile::Long, _) => binaries.join(release::BROKER),
+            (Profile::Limits | Profile::Soak, Some(program)) => std::path::absolute(program)?,
+            (Profile::Limits, None) if sample::is_full() => {
                 Release::broker_program(release::Profile::Dist)?
             }
-            Profile::Limits => Release::broker_program(release::Profile::Release)?,
-            Profile::Soak => match std::env::var_os("WARREN_BROKER") {
-                Some(program) => std::path::absolute(program)?,
-                None => Release::broker_program(release::Profile::Release)?,
-            },
-            Profile::System | Profile::Long => binaries.join(release::BROKER),
+            (Profile::Limits | Profile::Soak, None) => {
+                Release::broker_program(release::Profile::Release)?
+            }
         };
         let logs = std::path::absolute(target_directory().join("test-logs"))?;
         if logs.exists() {
