@@ -4,7 +4,7 @@
 //! The first byte of an input selects the state. `WARREN_FUZZ_STATE` selects one state for all
 //! inputs. The rest is a list of pieces: a frame, or bytes without a frame.
 
-#[path = "../../core/session/tests/session/broker.rs"]
+#[path = "../../core/amqp091/tests/session/broker.rs"]
 mod broker;
 
 use std::sync::LazyLock;
@@ -58,7 +58,7 @@ pub(crate) fn check(bytes: &[u8]) {
         rest = behind;
         broker.receive(&piece);
         decode_output(&mut broker);
-        if broker.session.is_closed() {
+        if broker.session.client.is_closed() {
             return;
         }
     }

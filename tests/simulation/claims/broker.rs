@@ -5,11 +5,12 @@ use std::num::NonZeroU16;
 
 use bytes::Bytes;
 use warren_amqp::ReplyCode;
+use warren_amqp091::Amqp091;
 use warren_model::{ConnectionId, Instant, Location, Message, ShardId};
 use warren_queue::{BodyReader, Shard, ShardInput, ShardOutput};
 use warren_session::{
-    AuthenticatedUser, MetadataAnswer, MetadataRequest, Session, SessionContext, SessionOptions,
-    SessionOutput,
+    AuthenticatedUser, Client, LoginResult, MetadataAnswer, MetadataRequest, Session,
+    SessionContext, SessionOptions, SessionOutput,
 };
 use warren_storage::Random;
 use warren_topology::limits::TopologyLimits;
@@ -24,7 +25,7 @@ type Inputs = Vec<Vec<ShardInput>>;
 
 /// A client's connection.
 struct Link {
-    session: Session,
+    session: Session<Amqp091>,
     output: SessionOutput,
     unread: Vec<u8>,
 }
@@ -66,7 +67,11 @@ impl Broker {
         self.connections += 1;
         let id = ConnectionId(self.connections);
         let link = Link {
-            session: Session::new(id, Instant(self.now), SessionOptions::default()),
+            session: Amqp091::session(Client::new(
+                id,
+                Instant(self.now),
+                SessionOptions::default(),
+            )),
             output: SessionOutput::default(),
             unread: Vec::new(),
         };
@@ -118,7 +123,7 @@ impl Broker {
                 expires: None,
             };
             link.session
-                .handle_login_result(Some(user), &self.topology, output);
+                .handle_login_result(LoginResult::Accepted(user), &self.topology, output);
         }
         if let Some(MetadataRequest::Topology(request)) = output.request.take() {
             let prepared = self.topology.prepare(&request).expect("a valid request");
@@ -143,7 +148,7 @@ impl Broker {
         let len = len.min(output.frames.len());
         let bytes = output.frames.drain(..len).collect();
         if output.frames.is_empty() {
-            session.handle_flush(output);
+            session.client.handle_flush(output);
             take_inputs(output, &mut self.inputs);
         }
         bytes
@@ -225,7 +230,7 @@ impl Broker {
             take_inputs(&mut link.output, &mut self.inputs);
         }
         self.links
-            .retain(|_, link| !link.session.is_closed() || !link.output.frames.is_empty());
+            .retain(|_, link| !link.session.client.is_closed() || !link.output.frames.is_empty());
     }
 
     /// Tells the shards that no client can reach them for the next `millis` milliseconds.

@@ -38,6 +38,7 @@ edition.workspace = true
 [dependencies]
 bytes.workspace = true
 warren-amqp.workspace = true
+warren-amqp091.workspace = true
 warren-model.workspace = true
 warren-queue.workspace = true
 warren-replication.workspace = true

@@ -3,6 +3,7 @@
 //! Messages keep the header exactly as the publisher encoded it. The broker only copies a header
 //! when it needs to modify it.
 
+use alloc::borrow::Cow;
 use alloc::vec::Vec;
 
 use warren_amqp::{Header, PropertyChanges, Table, TableBuilder};
@@ -27,7 +28,15 @@ pub fn with_changes(payload: &[u8], changes: &PropertyChanges<'_>) -> Vec<u8> {
 
 /// Returns the content header payload to send with a delivery. Adds `x-delivery-count` after failed
 /// deliveries, as RabbitMQ's quorum queues do, and `x-stream-offset` for stream messages.
-pub fn for_delivery(payload: &[u8], delivery_count: u32, offset: Option<u64>) -> Vec<u8> {
+#[inline]
+pub fn for_delivery(payload: &[u8], delivery_count: u32, offset: Option<u64>) -> Cow<'_, [u8]> {
+    if delivery_count == 0 && offset.is_none() {
+        return Cow::Borrowed(payload);
+    }
+    Cow::Owned(with_delivery_headers(payload, delivery_count, offset))
+}
+
+fn with_delivery_headers(payload: &[u8], delivery_count: u32, offset: Option<u64>) -> Vec<u8> {
     let with = TableBuilder::build(|table| {
         if delivery_count > 0 {
             table.put("x-delivery-count", i64::from(delivery_count));
@@ -173,7 +182,8 @@ mod tests {
             headers: Some(Table::new(&headers)),
             ..BasicProperties::default()
         };
-        let bytes = for_delivery(&payload(&properties), 2, Some(5));
+        let published = payload(&properties);
+        let bytes = for_delivery(&published, 2, Some(5));
         let headers = Header::decode(&bytes)
             .expect("a header")
             .properties

@@ -1,8 +1,8 @@
 //! The vocabulary that the broker's state machines share: ids, messages, queue settings and the commands in the
 //! message log.
 //!
-//! The three crates built on it, `warren-topology`, `warren-queue` and `warren-session`, hold all of the broker's rules.
-//! Like this one they are `no_std`: they do no I/O, and take time and random numbers as arguments.
+//! The crates built on it, `warren-topology`, `warren-queue`, `warren-session` and `warren-amqp091`, hold all of the
+//! broker's rules. Like this one they are `no_std`: they do no I/O, and take time and random numbers as arguments.
 //!
 //! # Modules
 //!

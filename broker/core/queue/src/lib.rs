@@ -254,11 +254,7 @@ impl Delivery {
     /// Returns the content header payload to send to the client, with the delivery count and stream offset added.
     #[inline]
     pub fn header(&self) -> Cow<'_, [u8]> {
-        let header = self.message.header();
-        if self.delivery_count == 0 && self.offset.is_none() {
-            return Cow::Borrowed(header);
-        }
-        Cow::Owned(for_delivery(header, self.delivery_count, self.offset))
+        for_delivery(self.message.header(), self.delivery_count, self.offset)
     }
 }
 

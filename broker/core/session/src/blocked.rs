@@ -1,4 +1,4 @@
-//! Resource alarms and `connection.blocked`, as in RabbitMQ.
+//! Blocks publishers during resource alarms, as in RabbitMQ.
 //!
 //! During an alarm, a connection is blocked as soon as it publishes: the session leaves that
 //! publish and all later frames unread. Deliveries, confirms and heartbeats continue. Connections
@@ -8,9 +8,7 @@
 //! content header, once the size and target queues are known. If there is no space, it nacks the
 //! publish, or blocks the client if a nack wouldn't reach it.
 
-use warren_amqp::{ToClient, connection};
-
-use super::{Session, SessionOutput};
+use crate::{Client, ClientEvent, SessionOutput};
 
 /// The reason in `connection.blocked` while a virtual host is at its storage quota.
 pub const VHOST_FULL: &str = "the virtual host has reached max-stored-bytes";
@@ -26,7 +24,7 @@ pub(super) struct Alarm {
     /// Set while the next frame is waiting for storage quota. Holds the frame's size, or 0 if it is
     /// not a content frame.
     waits_for_space: Option<u64>,
-    /// The last notification was `connection.blocked`.
+    /// The last notification was [`ClientEvent::Blocked`].
     is_notified: bool,
 }
 
@@ -49,10 +47,9 @@ impl Alarm {
     }
 }
 
-impl Session {
-    /// Raises a resource alarm with a reason such as `low on disk`, or clears it with `None`. After
-    /// clearing it, call [`Self::receive`] again with the unread input.
-    pub fn set_alarm(&mut self, reason: Option<&'static str>, out: &mut SessionOutput) {
+impl Client {
+    /// See [`Session::set_alarm`](crate::Session::set_alarm).
+    pub(crate) fn set_alarm(&mut self, reason: Option<&'static str>, out: &mut SessionOutput) {
         let was_blocked = self.alarm.blocked;
         self.alarm.reason = reason;
         self.alarm.blocked = was_blocked && reason.is_some();
@@ -62,7 +59,7 @@ impl Session {
     }
 
     /// Records whether the virtual host is at its storage quota. A publish or commit that was
-    /// waiting for space is retried on the next call to [`Self::receive`].
+    /// waiting for space is retried on the next call to [`Session::receive`](crate::Session::receive).
     pub fn set_vhost_full(&mut self, is_full: bool) {
         self.alarm.is_vhost_full = is_full;
         self.alarm.waits_for_space = None;
@@ -77,7 +74,7 @@ impl Session {
     }
 
     /// Blocks the connection until the alarm ends. Has no effect without an alarm.
-    pub fn block(&mut self, out: &mut SessionOutput) {
+    pub(crate) fn block(&mut self, out: &mut SessionOutput) {
         if let Some(reason) = self.alarm.reason
             && self.is_open()
         {
@@ -93,18 +90,18 @@ impl Session {
     }
 
     fn notify_blocked(&mut self, reason: &'static str, out: &mut SessionOutput) {
-        if !self.alarm.is_notified && self.capabilities.connection_blocked {
+        if !self.alarm.is_notified {
             self.alarm.is_notified = true;
-            let blocked = connection::Blocked { reason };
-            out.send(0, &ToClient::ConnectionBlocked(blocked));
+            out.emit(ClientEvent::Blocked(reason));
         }
     }
 
-    /// Sends `connection.unblocked` if the client was last told that it is blocked.
+    /// Emits [`ClientEvent::Unblocked`] if the client was last told that it is blocked.
+    #[inline]
     pub(super) fn notify_unblocked(&mut self, out: &mut SessionOutput) {
         if self.alarm.is_notified && self.is_open() {
             self.alarm.is_notified = false;
-            out.send(0, &ToClient::ConnectionUnblocked(connection::Unblocked));
+            out.emit(ClientEvent::Unblocked);
         }
     }
 }

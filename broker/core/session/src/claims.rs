@@ -1,26 +1,12 @@
-//! The resume extension (AMQP class `claim`), which lets a client keep its unacknowledged messages
-//! across a reconnect.
+//! Lets a client keep its unacknowledged messages across a reconnect.
 //!
-//! ```text
-//! client                                   broker
-//!   basic.consume                     ──▶
-//!                                     ◀──  claim.identity (token), basic.consume-ok
-//!                                     ◀──  claim.identity (token, sequence), basic.deliver
-//!   ····· the connection fails ·····
-//!   claim.request (token, sequences,  ──▶
-//!                  basic.consume)     ◀──  claim.request-ok (new token, delivery tags), basic.consume-ok
-//!   basic.ack, claim.sync             ──▶
-//!                                     ◀──  claim.sync-ok, after the commit of the acknowledgement
-//! ```
-//!
-//! These methods are only exchanged with clients that advertise
-//! [`CLAIM_CAPABILITY`](warren_amqp::CLAIM_CAPABILITY). The queue decides which messages can be
-//! resumed.
+//! Each consumer gets a secret token, and each delivery a sequence number. After a reconnect, the client presents both
+//! as a [`Claim`], in [`Client::subscribe`] or [`Client::resume`]. The queue decides which messages it still holds.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use warren_amqp::{ReplyCode, ToClient, ToServer, claim};
+use warren_amqp::ReplyCode;
 use warren_model::{ClaimToken, ConsumerKey, Exception, ShardId};
 use warren_queue::{
     Claim, ClaimAnswer, ClaimantAction, ClaimantRequest, PositionRange, QueueKind, QueueSettings,
@@ -28,17 +14,28 @@ use warren_queue::{
 };
 use warren_topology::Verb;
 
-use super::consume::Reply;
-use super::unacked::{HeldDelivery, ReceivedBy};
-use super::{Origin, Session, SessionContext, SessionOutput, Waiting};
+use crate::client::Waiting;
+use crate::consume::ShardRequest;
+use crate::unacked::{HeldDelivery, ReceivedBy};
+use crate::{Client, ClientEvent, Resumed, SessionContext, SessionOutput};
 
-impl Session {
+impl Client {
+    /// Makes deliveries resumable where their queue allows it. Call it during the handshake, if the client supports it.
+    pub fn enable_resume(&mut self) {
+        self.can_resume = true;
+    }
+
+    /// Returns true after [`Self::enable_resume`].
+    pub fn can_resume(&self) -> bool {
+        self.can_resume
+    }
+
     /// Returns whether manually acknowledged deliveries from a queue can be resumed on this
     /// channel. The messages must survive a restart, and the channel must not be transactional,
     /// because a transaction dies with its connection.
     pub(super) fn can_claim(&mut self, channel: u16, settings: &QueueSettings) -> bool {
         let is_work_queue = matches!(settings.kind, QueueKind::Classic | QueueKind::Quorum);
-        self.capabilities.claims
+        self.can_resume
             && settings.logged
             && is_work_queue
             && self
@@ -46,78 +43,29 @@ impl Session {
                 .is_some_and(|channel| channel.transaction.is_none())
     }
 
-    /// Handles `claim.request`.
-    pub(super) fn claim_request(
+    /// Resumes messages that came from [`Self::get`] or from a since-cancelled consumer. The session waits until
+    /// [`ClientEvent::Resumed`] reports the result.
+    pub fn resume(
         &mut self,
         context: &mut SessionContext<'_>,
-        origin: Origin,
-        request: &claim::Request<'_>,
-        out: &mut SessionOutput,
-    ) -> Result<(), Exception> {
-        self.check_claim_capability()?;
-        let (sequences, []) = request.sequences.as_chunks() else {
-            let text = "the sequences of claim.request must have 8 bytes each";
-            return Err(Exception::connection(ReplyCode::SyntaxError, text));
-        };
-        let claim = Claim {
-            token: ClaimToken(request.token),
-            sequences: sequences.iter().copied().map(u64::from_be_bytes).collect(),
-        };
-        if request.consume.is_empty() {
-            self.claim_without_consumer(context, origin, request.queue, claim, out);
-        } else {
-            self.claim_with_consumer(context, origin, request.consume, claim, out)?;
-        }
-        if self.is_waiting() {
-            self.claim_bytes = request.sequences.len() as u64;
-        }
-        Ok(())
-    }
-
-    /// Resumes a consumer and its messages. `payload` is the encoded `basic.consume`.
-    fn claim_with_consumer(
-        &mut self,
-        context: &mut SessionContext<'_>,
-        origin: Origin,
-        payload: &[u8],
-        claim: Claim,
-        out: &mut SessionOutput,
-    ) -> Result<(), Exception> {
-        let Ok(method @ ToServer::BasicConsume(consume)) = ToServer::decode(payload) else {
-            let text = "the field consume of claim.request must be empty or a basic.consume";
-            return Err(Exception::connection(ReplyCode::SyntaxError, text));
-        };
-        // The application sees this error, so attribute it to the `basic.consume` that it sent.
-        let origin = Origin::of(origin.channel, &method);
-        if let Err(exception) = self.basic_consume(context, origin, &consume, Some(claim), out) {
-            self.fail(origin, exception, out);
-        }
-        Ok(())
-    }
-
-    /// Resumes messages that came from `basic.get` or from a since-cancelled consumer.
-    fn claim_without_consumer(
-        &mut self,
-        context: &mut SessionContext<'_>,
-        origin: Origin,
-        name: &str,
+        channel: u16,
+        queue: &str,
         claim: Claim,
         out: &mut SessionOutput,
     ) {
-        let queue = match self.find_queue(context.topology, origin, name, Verb::Consume) {
-            Ok(queue) if self.can_claim(origin.channel, &context.topology.settings(&queue)) => {
-                queue
-            }
+        let queue = match self.find_queue(context.topology, queue, Verb::Consume) {
+            Ok(queue) if self.can_claim(channel, &context.topology.settings(&queue)) => queue,
             // The application didn't send this request, so a missing queue or permission must not
             // close the channel.
-            _ => return refuse_claim(origin.channel, out),
+            _ => return refuse_claim(channel, out),
         };
+        self.claim_bytes = size_of_val(claim.sequences.as_slice()) as u64;
         self.last_serial = self.last_serial.wrapping_add(1);
         let request = ClaimantRequest {
             queue: queue.id,
             holder: ConsumerKey {
                 connection: self.id,
-                channel: origin.channel,
+                channel,
                 serial: self.last_serial,
             },
             token: new_token(context),
@@ -126,10 +74,10 @@ impl Session {
         };
         self.used_queues.insert(queue.shard, queue.id);
         let input = ShardInput::Claimant(Box::new(request));
-        self.request_from_shard(origin, queue, input, Reply::ClaimOk, out);
+        self.request_from_shard(channel, queue.shard, input, ShardRequest::Resume, out);
     }
 
-    /// Assigns delivery tags to the resumed messages and sends `claim.request-ok`.
+    /// Assigns delivery tags to the resumed messages.
     pub(super) fn claimed(
         &mut self,
         shard: ShardId,
@@ -144,7 +92,7 @@ impl Session {
             return;
         }
         let has_no_consumer = |waiting: &mut Waiting| match waiting {
-            Waiting::Shard { reply, .. } => matches!(reply, Reply::ClaimOk),
+            Waiting::Shard { request, .. } => matches!(request, ShardRequest::Resume),
             _ => false,
         };
         let is_cancelled = self.waiting.take_if(has_no_consumer).is_some();
@@ -170,19 +118,19 @@ impl Session {
         if is_cancelled {
             channel.unacked.record_cancel();
         }
-        let positions = answer.positions.iter();
-        let granted: Vec<u8> = positions.map(|at| u8::from(at.is_some())).collect();
-        let ok = claim::RequestOk {
-            token: answer.token.0,
+        let resumed = Resumed {
+            token: answer.token,
             first_tag,
-            granted: &granted,
+            granted: answer.positions.iter().map(Option::is_some).collect(),
         };
-        out.send(holder.channel, &ToClient::ClaimRequestOk(ok));
+        out.emit(ClientEvent::Resumed(holder.channel, Box::new(resumed)));
     }
 
-    /// Handles `claim.sync`. Unlike other requests, it doesn't suspend reading.
-    pub(super) fn claim_sync(&mut self, out: &mut SessionOutput) -> Result<(), Exception> {
-        self.check_claim_capability()?;
+    /// Asks for [`ClientEvent::Synced`] once all settlements so far are committed. The session keeps reading meanwhile.
+    ///
+    /// # Errors
+    /// 503 if the previous sync hasn't been answered.
+    pub fn sync(&mut self, out: &mut SessionOutput) -> Result<(), Exception> {
         if self.syncing_shards > 0 {
             let text = "claim.sync must wait for the answer to the previous one";
             return Err(Exception::connection(ReplyCode::CommandInvalid, text));
@@ -190,7 +138,7 @@ impl Session {
         let shards = self.used_queues.shards();
         self.syncing_shards = shards.len();
         if shards.is_empty() {
-            out.send(0, &ToClient::ClaimSyncOk(claim::SyncOk));
+            out.emit(ClientEvent::Synced);
         }
         for shard in shards {
             let connection = self.id;
@@ -199,23 +147,12 @@ impl Session {
         Ok(())
     }
 
-    /// Sends `claim.sync-ok` once the last shard has responded.
+    /// Reports the sync once the last shard has responded.
     pub(super) fn shard_synced(&mut self, out: &mut SessionOutput) {
         self.syncing_shards = self.syncing_shards.saturating_sub(1);
         if self.syncing_shards == 0 && self.is_open() {
-            out.send(0, &ToClient::ClaimSyncOk(claim::SyncOk));
+            out.emit(ClientEvent::Synced);
         }
-    }
-
-    fn check_claim_capability(&self) -> Result<(), Exception> {
-        if self.capabilities.claims {
-            return Ok(());
-        }
-        let text = alloc::format!(
-            "the class claim needs the client capability {}",
-            warren_amqp::CLAIM_CAPABILITY
-        );
-        Err(Exception::connection(ReplyCode::NotImplemented, text))
     }
 }
 
@@ -224,24 +161,12 @@ pub(super) fn new_token(context: &mut SessionContext<'_>) -> ClaimToken {
     ClaimToken((context.random)() as u64 | 1)
 }
 
-/// Sends `claim.identity`, which applies to the next method on the channel.
-#[inline]
-pub(super) fn send_identity(
-    channel: u16,
-    token: ClaimToken,
-    sequence: u64,
-    out: &mut SessionOutput,
-) {
-    let token = token.0;
-    claim::Identity { token, sequence }.encode(channel, &mut out.frames);
-}
-
 /// Replies to a resume request without granting any messages.
 pub(super) fn refuse_claim(channel: u16, out: &mut SessionOutput) {
-    let ok = claim::RequestOk {
-        token: ClaimToken::NONE.0,
+    let resumed = Resumed {
+        token: ClaimToken::NONE,
         first_tag: 0,
-        granted: &[],
+        granted: Vec::new(),
     };
-    out.send(channel, &ToClient::ClaimRequestOk(ok));
+    out.emit(ClientEvent::Resumed(channel, Box::new(resumed)));
 }

@@ -1,19 +1,15 @@
-//! Closes channels and connections, and detaches them from their queues.
+//! Closes connections, and detaches them from their queues.
 
 use alloc::collections::BTreeSet;
-use alloc::format;
-use alloc::string::String;
-use alloc::vec::Vec;
+use core::task::Poll;
 
-use warren_amqp::limits::SHORT_STRING_MAX;
-use warren_amqp::{ReplyCode, ToClient, connection};
-use warren_model::{ChannelKey, Exception, Instant};
+use warren_model::{ChannelKey, Instant};
 use warren_queue::ShardInput;
-use warren_topology::{Action, Request};
+use warren_topology::Action;
 
-use super::confirm::ConfirmWatch;
-use super::origin::Origin;
-use super::{MetadataRequest, Session, SessionOutput, State, Waiting, deliver};
+use crate::client::Waiting;
+use crate::confirm::ConfirmWatch;
+use crate::{Client, ClientEvent, Phase, SessionOutput, deliver};
 
 /// Queue deletions that must finish before a channel or connection closes.
 ///
@@ -26,12 +22,10 @@ pub(super) struct Deletions {
     /// True until the exclusive queues are deleted.
     has_exclusive: bool,
     /// When to give up waiting, since a full message log can stall deletions. `None` until the next
-    /// [`Session::tick`].
+    /// [`Client::tick`].
     pub(super) deadline: Option<Instant>,
-    /// The final frame to send on the channel or connection.
-    frame: Vec<u8>,
-    /// Connection state to enter after sending `frame`.
-    state: State,
+    /// The phase to enter afterwards.
+    phase: Phase,
 }
 
 /// Why a connection is detaching from its queues.
@@ -43,57 +37,52 @@ pub(super) enum Departure {
     Failed,
 }
 
-impl Session {
-    pub(super) fn finish_close(&mut self, out: &mut SessionOutput) {
-        out.send(0, &ToClient::ConnectionCloseOk(connection::CloseOk));
-        self.state = State::Left;
+impl Client {
+    /// Closes the connection from the broker's side, and abandons any pending request. Call [`Self::abort`] when the
+    /// client confirms. Otherwise the session gives up after [`CLOSE_MILLIS`](crate::limits::CLOSE_MILLIS).
+    ///
+    /// Returns [`Poll::Pending`] if queues have to be deleted first. Hold back the last frame until
+    /// [`ClientEvent::Closed`] then.
+    pub fn close(&mut self, out: &mut SessionOutput) -> Poll<()> {
+        self.waiting = None;
+        self.phase = Phase::Closing;
+        // The current time is unknown here. The next `tick` sets the deadline.
+        self.deadline = Instant(0);
+        self.end_connection(Phase::Closing, out)
     }
 
-    /// Closes the channel or the connection in response to a client error.
-    pub(super) fn fail(&mut self, origin: Origin, exception: Exception, out: &mut SessionOutput) {
-        match exception {
-            Exception::Channel { code, text } if self.channels.contains(origin.channel) => {
-                self.close_channel(origin, code, &text, out);
-            }
-            Exception::Channel { code, text } | Exception::Connection { code, text } => {
-                self.close(origin, code, &text, out);
-            }
+    /// Closes the connection because the client has asked for it. Returns the same as [`Self::close`].
+    pub fn leave(&mut self, out: &mut SessionOutput) -> Poll<()> {
+        self.end_connection(Phase::Left, out)
+    }
+
+    /// Ends the connection without any further exchange with the client.
+    pub fn abort(&mut self) {
+        self.waiting = None;
+        self.phase = Phase::Closed;
+    }
+
+    /// Prepares a close that isn't the client's fault. Returns true if the client should be told.
+    pub(crate) fn shut_down(&mut self, out: &mut SessionOutput) -> bool {
+        match self.phase {
+            // The shards may no longer respond, so don't wait for consumers to be removed.
+            Phase::Open => self.leave_queues(Departure::Failed, out),
+            // A login that is still being checked must not open the connection.
+            Phase::Opening => self.abort(),
+            Phase::Closing | Phase::Closed | Phase::Left => {}
         }
+        self.is_open()
     }
 
-    /// Sends `last` as a channel's final frame, once `consumers` have been removed from their
-    /// auto-delete queues.
-    pub(super) fn end_channel(
-        &mut self,
-        channel: u16,
-        consumers: BTreeSet<u32>,
-        last: &ToClient<'_>,
-        out: &mut SessionOutput,
-    ) {
-        if self.waiting.is_some() {
-            // The broker is closing the channel while another request is pending, and the session
-            // can only wait for one thing at a time.
-            return out.send(channel, last);
-        }
-        let mut frame = Vec::new();
-        last.encode(channel, &mut frame);
-        let deletions = Deletions {
-            consumers,
-            has_exclusive: false,
-            deadline: None,
-            frame,
-            state: State::Running,
-        };
-        self.finish_deletions(deletions, out);
+    /// See [`Session::disconnect`](crate::Session::disconnect).
+    pub(crate) fn disconnect(&mut self, out: &mut SessionOutput) {
+        self.leave_queues(Departure::Failed, out);
+        self.abort();
+        self.release_exclusive_queues(out);
     }
 
-    /// Detaches from all queues and sends `last` as the connection's final frame.
-    pub(super) fn end_connection(
-        &mut self,
-        last: &ToClient<'_>,
-        state: State,
-        out: &mut SessionOutput,
-    ) {
+    /// Detaches from all queues, and enters `phase` once those that end with the connection are deleted.
+    fn end_connection(&mut self, phase: Phase, out: &mut SessionOutput) -> Poll<()> {
         let mut consumers = BTreeSet::new();
         for (serial, consumer) in self.consumers.iter() {
             if consumer.is_on_auto_delete {
@@ -102,43 +91,57 @@ impl Session {
             }
         }
         self.leave_queues(Departure::Closed, out);
-        let has_exclusive = core::mem::take(&mut self.owns_queues);
-        if has_exclusive {
-            out.request = Some(self.release());
+        let has_exclusive = self.release_exclusive_queues(out);
+        self.await_deletions(consumers, has_exclusive, phase)
+    }
+
+    /// Requests the deletion of the connection's exclusive queues. Returns false if it has none.
+    fn release_exclusive_queues(&mut self, out: &mut SessionOutput) -> bool {
+        let owns_queues = core::mem::take(&mut self.owns_queues);
+        if owns_queues {
+            out.request = Some(self.topology_request(Action::ReleaseConnection));
         }
-        let mut frame = Vec::new();
-        last.encode(0, &mut frame);
-        let deletions = Deletions {
+        owns_queues
+    }
+
+    /// Enters `phase` once `consumers` have left their auto-delete queues and any exclusive queues are deleted.
+    pub(crate) fn await_deletions(
+        &mut self,
+        consumers: BTreeSet<u32>,
+        has_exclusive: bool,
+        phase: Phase,
+    ) -> Poll<()> {
+        self.poll_deletions(Deletions {
             consumers,
             has_exclusive,
             deadline: None,
-            frame,
-            state,
-        };
-        self.finish_deletions(deletions, out);
+            phase,
+        })
     }
 
-    /// Sends the final frame if no deletions are pending, and otherwise keeps waiting.
-    fn finish_deletions(&mut self, deletions: Deletions, out: &mut SessionOutput) {
+    fn poll_deletions(&mut self, deletions: Deletions) -> Poll<()> {
         if deletions.has_exclusive || !deletions.consumers.is_empty() {
             self.waiting = Some(Waiting::Deletions(deletions));
-            return;
+            return Poll::Pending;
         }
-        self.send_last_frame(deletions, out);
+        self.phase = deletions.phase;
+        Poll::Ready(())
     }
 
-    fn send_last_frame(&mut self, deletions: Deletions, out: &mut SessionOutput) {
-        out.frames.extend_from_slice(&deletions.frame);
-        self.state = deletions.state;
+    fn finish_deletions(&mut self, deletions: Deletions, out: &mut SessionOutput) {
+        if self.poll_deletions(deletions).is_ready() {
+            out.emit(ClientEvent::Closed);
+        }
     }
 
-    /// Gives up waiting for queue deletions and sends the final frame.
+    /// Gives up waiting for queue deletions.
     pub(super) fn skip_deletions(&mut self, out: &mut SessionOutput) {
         if let Some(Waiting::Deletions(deletions)) = self.waiting.take() {
-            self.send_last_frame(deletions, out);
-            if matches!(self.state, State::Closing) {
+            self.phase = deletions.phase;
+            if self.phase == Phase::Closing {
                 self.deadline = Instant(0);
             }
+            out.emit(ClientEvent::Closed);
         }
     }
 
@@ -166,69 +169,6 @@ impl Session {
         self.finish_deletions(deletions, out);
     }
 
-    /// Sends `connection.close`. From then on, everything but the reply is ignored.
-    pub(super) fn close(
-        &mut self,
-        origin: Origin,
-        code: ReplyCode,
-        text: &str,
-        out: &mut SessionOutput,
-    ) {
-        let text = reply_text(code, text);
-        out.notices
-            .push(origin.notice(format!("connection closed: {text}"), code));
-        let close = connection::Close {
-            reply_code: code.code(),
-            reply_text: &text,
-            class_id: origin.class_id,
-            method_id: origin.method_id,
-        };
-        self.waiting = None;
-        self.state = State::Closing;
-        self.end_connection(&ToClient::ConnectionClose(close), State::Closing, out);
-        // The current time is unknown here. The next `tick` sets the deadline.
-        self.deadline = Instant(0);
-    }
-
-    /// Closes the connection on behalf of the server, usually with [`ReplyCode::ConnectionForced`].
-    pub fn shut_down(&mut self, code: ReplyCode, text: &str, out: &mut SessionOutput) {
-        match self.state {
-            State::Running => {
-                // The shards may no longer respond, so don't wait for consumers to be removed.
-                self.leave_queues(Departure::Failed, out);
-                self.close(Origin::none(0), code, text, out);
-            }
-            State::Opening(_) => {
-                // A login that is still being checked must not open the connection.
-                self.waiting = None;
-                self.state = State::Closed;
-            }
-            State::Closing | State::Closed | State::Left => {}
-        }
-    }
-
-    /// Detaches the connection from its queues after the socket was closed.
-    ///
-    /// If the connection has exclusive queues, `out` contains a [`Action::ReleaseConnection`] whose
-    /// answer can be ignored.
-    pub fn disconnect(&mut self, out: &mut SessionOutput) {
-        self.leave_queues(Departure::Failed, out);
-        self.waiting = None;
-        self.state = State::Closed;
-        if core::mem::take(&mut self.owns_queues) {
-            out.request = Some(self.release());
-        }
-    }
-
-    pub(super) fn release(&self) -> MetadataRequest {
-        MetadataRequest::Topology(Request {
-            connection: self.id,
-            identity: self.identity.clone(),
-            vhost: self.vhost.clone(),
-            action: Action::ReleaseConnection,
-        })
-    }
-
     /// Cancels the connection's consumers and releases its unacknowledged messages, in every queue
     /// it has used.
     pub(super) fn leave_queues(&mut self, departure: Departure, out: &mut SessionOutput) {
@@ -247,7 +187,7 @@ impl Session {
             }
         }
         let connection = self.id;
-        let may_claim = self.capabilities.claims && departure == Departure::Failed;
+        let may_claim = self.can_resume && departure == Departure::Failed;
         for (shard, queue) in core::mem::take(&mut self.used_queues).into_parts() {
             let input = if may_claim {
                 ShardInput::Disconnect { connection, queue }
@@ -274,17 +214,6 @@ impl Session {
         self.uncommitted_bytes = 0;
         self.consumers.clear();
         self.client_table_bytes = self.client_properties.len();
+        out.emit(ClientEvent::Detached);
     }
-}
-
-/// Formats a reply text such as `NOT_FOUND - no queue …`. As in RabbitMQ, text that doesn't fit a
-/// short string is truncated with three dots.
-pub(super) fn reply_text(code: ReplyCode, text: &str) -> String {
-    const DOTS: &str = "...";
-    let mut text = format!("{} - {text}", code.name());
-    if text.len() > SHORT_STRING_MAX {
-        text.truncate(text.floor_char_boundary(SHORT_STRING_MAX - DOTS.len()));
-        text.push_str(DOTS);
-    }
-    text
 }

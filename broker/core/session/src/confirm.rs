@@ -2,20 +2,21 @@
 
 use alloc::collections::VecDeque;
 
-use warren_amqp::{ToClient, basic};
+use warren_amqp::ReplyCode;
+use warren_model::Exception;
 use warren_model::spare_capacity::SpareCapacity;
 
-use super::Session;
+use crate::{Client, ClientEvent, SessionOutput};
 
 /// A channel's unconfirmed publishes.
 ///
-/// Clients number publishes from 1 after `confirm.select`. Internally, each channel starts at a
+/// Clients number publishes from 1 after [`Client::enable_confirms`]. Internally, each channel starts at a
 /// different sequence number, so that a late response for a closed channel cannot match a publish
 /// on a new channel with the same number.
 ///
 /// Publishes are confirmed in order, once all target shards have responded. For a logged message,
 /// [`Shard::committed`] responds after the fsync. Consecutive publishes with the same result share
-/// one `basic.ack` or `basic.nack` with `multiple` set.
+/// one [`Confirm`].
 ///
 /// [`Shard::committed`]: warren_queue::Shard::committed
 #[derive(Debug)]
@@ -119,7 +120,7 @@ impl Confirms {
     }
 
     /// Takes the next confirm to send, or `None` if the oldest publish is still pending.
-    pub(super) fn due(&mut self) -> Option<Answer> {
+    pub(super) fn due(&mut self) -> Option<Confirm> {
         let oldest = *self
             .outstanding
             .front()
@@ -133,7 +134,7 @@ impl Confirms {
         self.outstanding.release_spare();
         self.oldest += count as u64;
         let last = self.oldest - self.first;
-        Some(Answer {
+        Some(Confirm {
             last,
             count: count as u64,
             refused: oldest.is_refused(),
@@ -155,7 +156,71 @@ pub(super) enum ConfirmWatch {
     Confirmed,
 }
 
-impl Session {
+impl Client {
+    /// Makes the broker confirm the channel's later publishes with [`ClientEvent::Confirm`].
+    ///
+    /// # Errors
+    /// 406 if the channel is transactional.
+    pub fn enable_confirms(&mut self, number: u16) -> Result<(), Exception> {
+        let generation = self.confirm_generation;
+        let channel = self.checked_channel(number)?;
+        if channel.transaction.is_some() {
+            let text = "cannot switch from tx to confirm mode";
+            return Err(Exception::channel(ReplyCode::PreconditionFailed, text));
+        }
+        channel.reports_nacks = channel.publisher.is_none() || channel.confirms.is_some();
+        if channel.confirms.is_none() {
+            channel.confirms = Some(Confirms::new(generation));
+            self.confirm_generation = generation.wrapping_add(1);
+        }
+        Ok(())
+    }
+
+    /// Records a shard's response to publishes, and schedules confirms for the channel.
+    pub(crate) fn confirmed(&mut self, number: u16, answer: impl FnOnce(&mut Confirms)) {
+        let Some(channel) = self.channel(number) else {
+            return;
+        };
+        let committing = channel
+            .transaction
+            .as_mut()
+            .map(|transaction| &mut transaction.answers);
+        if let Some(confirms) = committing.or(channel.confirms.as_mut()) {
+            answer(confirms);
+            self.confirms_due(number);
+        }
+    }
+
+    pub(crate) fn confirms_due(&mut self, number: u16) {
+        if self.confirms_due.last() != Some(&number) {
+            self.confirms_due.push(number);
+        }
+    }
+
+    /// Emits the confirms that are due, and finishes a commit whose publishes have all been answered.
+    pub(crate) fn release_confirms(&mut self, out: &mut SessionOutput) {
+        while let Some(number) = self.confirms_due.pop() {
+            let Some(channel) = self.channels.get_mut(number) else {
+                continue;
+            };
+            while let Some(confirms) = &mut channel.confirms
+                && let Some(confirm) = confirms.due()
+            {
+                let confirmed = if confirm.refused { 0 } else { confirm.count };
+                out.counts.confirmed += confirmed;
+                channel.counters.confirmed += confirmed;
+                let next = confirms.oldest();
+                self.confirm_watch.answered(number, next);
+                if let Some(tracing) = &mut self.tracing {
+                    tracing.answered(number, next, confirm.refused, out);
+                }
+                self.unconfirmed -= confirm.count;
+                out.emit(ClientEvent::Confirm(number, confirm));
+            }
+            self.finish_commit(number, out);
+        }
+    }
+
     /// Starts watching the next publish on a confirm channel, unless one is already being watched.
     /// Poll [`Self::take_watched_confirm`] for the result.
     pub fn watch_confirm(&mut self) {
@@ -199,54 +264,31 @@ impl ConfirmWatch {
     }
 }
 
-/// One ack or nack that covers a run of consecutive publishes.
+/// The result of a run of consecutive publishes on a channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Answer {
-    /// Delivery tag of the last publish, in the client's numbering.
-    last: u64,
+pub struct Confirm {
+    /// Number of the last publish. A channel counts from 1 after [`Client::enable_confirms`].
+    pub last: u64,
     /// Number of publishes.
-    pub(super) count: u64,
-    /// A queue has refused the publishes.
-    pub(super) refused: bool,
-}
-
-impl Answer {
-    pub(super) fn method(self) -> ToClient<'static> {
-        let Self {
-            last: delivery_tag,
-            count,
-            refused,
-        } = self;
-        let multiple = count > 1;
-        if refused {
-            ToClient::BasicNack(basic::Nack {
-                delivery_tag,
-                multiple,
-                requeue: false,
-            })
-        } else {
-            ToClient::BasicAck(basic::Ack {
-                delivery_tag,
-                multiple,
-            })
-        }
-    }
+    pub count: u64,
+    /// A queue or the storage quota has refused the publishes.
+    pub refused: bool,
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn ack(last: u64, count: u64) -> Option<Answer> {
-        Some(Answer {
+    fn ack(last: u64, count: u64) -> Option<Confirm> {
+        Some(Confirm {
             last,
             count,
             refused: false,
         })
     }
 
-    fn nack(last: u64, count: u64) -> Option<Answer> {
-        Some(Answer {
+    fn nack(last: u64, count: u64) -> Option<Confirm> {
+        Some(Confirm {
             last,
             count,
             refused: true,

@@ -65,7 +65,7 @@ pub trait ConnectionCounter {
     fn mark_worker(&mut self) {}
 
     /// Reserves storage quota in the virtual host. Called for every commit that contains publishes,
-    /// and for every message while [the quota is reached](super::Session::set_vhost_full).
+    /// and for every message while [the quota is reached](super::Client::set_vhost_full).
     fn reserve_space(&mut self, _request: SpaceRequest<'_>) -> SpaceAnswer {
         SpaceAnswer::Granted
     }

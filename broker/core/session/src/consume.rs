@@ -1,12 +1,10 @@
-//! `basic.consume`, `basic.cancel`, `basic.get` and `queue.purge`. Each sends a request to the
-//! queue's shard and replies to the client once the shard responds.
+//! Requests that a queue's shard answers: adding and removing consumers, fetching, counting and purging.
 
 use alloc::boxed::Box;
 use alloc::format;
-use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 
-use warren_amqp::{ReplyCode, ToClient, basic, queue};
+use warren_amqp::{ReplyCode, Table};
 use warren_model::{ClaimToken, ConnectionId, ConsumerKey, Exception, QueueId, ShardId};
 use warren_queue::limits::{DELIVERY_CREDIT_MIN_BYTES, STREAM_CONSUMERS};
 use warren_queue::{
@@ -15,15 +13,36 @@ use warren_queue::{
 };
 use warren_topology::{QueueRecord, Topology, Verb};
 
-use super::channel::Channel;
-use super::claims::{new_token, refuse_claim, send_identity};
-use super::consume_arguments::{ConsumeRequest, check_arguments, exclusive_use, no_consumers};
-use super::deliver::return_delivery;
-use super::direct_reply::DIRECT_REPLY_TO;
-use super::{Origin, Session, SessionContext, SessionOutput, Waiting, base64url};
+use crate::claims::{new_token, refuse_claim};
+use crate::client::Waiting;
+use crate::consume_arguments::{ConsumeRequest, exclusive_use, no_consumers};
+use crate::deliver::return_delivery;
+use crate::direct_reply::DIRECT_REPLY_TO;
 use crate::limits::{
     CONSUMERS_PER_CHANNEL, CONSUMERS_PER_CONNECTION, DELIVERY_CREDIT_MIN_MESSAGES,
 };
+use crate::trace::MessageView;
+use crate::unacked::{HeldDelivery, ReceivedBy};
+use crate::{
+    Answer, CancelReason, Client, ClientEvent, Fetched, SessionContext, SessionOutput, base64url,
+};
+
+/// A new consumer, for [`Client::subscribe`].
+#[derive(Debug, Clone, Copy)]
+pub struct Subscribe<'a> {
+    /// The consumer's channel.
+    pub channel: u16,
+    /// Name of the queue, or `amq.rabbitmq.reply-to` for direct replies.
+    pub queue: &'a str,
+    /// A name for the consumer that is unique on its channel. If it is empty, the broker generates one.
+    pub tag: &'a str,
+    /// If set, deliveries count as acknowledged when they are sent.
+    pub no_ack: bool,
+    /// If set, the queue must have no other consumer.
+    pub exclusive: bool,
+    /// Arguments such as `x-priority` and `x-stream-offset`. The protocol must have validated the table.
+    pub arguments: Table<'a>,
+}
 
 /// The session's side of a consumer.
 #[derive(Debug)]
@@ -35,9 +54,9 @@ pub(super) struct Consumer {
     pub(super) no_ack: bool,
     /// True if the queue is deleted with its last consumer.
     pub(super) is_on_auto_delete: bool,
-    /// The per-consumer `basic.qos` limit in effect when the consumer started. 0 means unlimited.
+    /// The per-consumer prefetch limit in effect when the consumer started. 0 means unlimited.
     pub(super) prefetch: u16,
-    /// Encoded arguments of `basic.consume`.
+    /// Encoded [`Subscribe::arguments`].
     pub(super) arguments: Arc<[u8]>,
     /// True if the channel-wide prefetch limit applies to this consumer.
     pub(super) shares_prefetch: bool,
@@ -50,49 +69,48 @@ pub(super) struct Consumer {
     sent_bytes: u64,
 }
 
-/// What to send to the client once a shard has responded.
+/// A request that is waiting for its shard.
 #[derive(Debug)]
-pub(super) enum Reply {
-    ConsumeOk {
+pub(super) enum ShardRequest {
+    Subscribe {
         serial: u32,
         queue: Arc<QueueRecord>,
-        no_wait: bool,
     },
-    CancelOk {
+    Unsubscribe {
         serial: u32,
-        tag: Arc<str>,
-        no_wait: bool,
     },
     Get {
         queue: Arc<QueueRecord>,
         no_ack: bool,
         token: Option<ClaimToken>,
     },
-    /// `claim.request-ok` for a resume without a consumer. See [`Session::claimed`].
-    ClaimOk,
-    DeclareOk {
+    /// A resume without a consumer. See [`Client::claimed`].
+    Resume,
+    /// The last step of a queue's declaration.
+    Count {
         queue: Arc<QueueRecord>,
-        no_wait: bool,
     },
-    /// The first step of `queue.purge`.
+    /// The first step of a purge.
     Purge {
         queue: Arc<QueueRecord>,
-        no_wait: bool,
     },
-    /// `queue.purge-ok`, when the shard has committed the purge.
-    PurgeOk { shard: ShardId, count: u64 },
+    /// The second step of a purge, which waits until the shard has committed it.
+    CommitPurge {
+        shard: ShardId,
+        count: u64,
+    },
 }
 
-impl Reply {
+impl ShardRequest {
     /// Returns true if `event` answers this request.
-    pub(super) fn expects(&self, event: &Event) -> bool {
+    fn expects(&self, event: &Event) -> bool {
         match (self, event) {
-            (Self::ConsumeOk { serial, .. }, Event::Subscribed(key, _))
-            | (Self::CancelOk { serial, .. }, Event::Unsubscribed(key)) => *serial == key.serial,
+            (Self::Subscribe { serial, .. }, Event::Subscribed(key, _))
+            | (Self::Unsubscribe { serial }, Event::Unsubscribed(key)) => *serial == key.serial,
             (Self::Get { .. }, Event::Got(_))
-            | (Self::DeclareOk { .. }, Event::Counted(_))
+            | (Self::Count { .. }, Event::Counted(_))
             | (Self::Purge { .. }, Event::Purged(_))
-            | (Self::PurgeOk { .. }, Event::Synced) => true,
+            | (Self::CommitPurge { .. }, Event::Synced) => true,
             _ => false,
         }
     }
@@ -116,6 +134,15 @@ impl Consumer {
         ShardInput::Unsubscribe {
             queue: self.queue,
             consumer: self.key(connection, serial),
+        }
+    }
+
+    /// Returns the event that reports this consumer's removal by the broker.
+    pub(super) fn cancelled(self, reason: CancelReason) -> ClientEvent {
+        ClientEvent::Cancelled {
+            channel: self.channel,
+            tag: self.tag,
+            reason,
         }
     }
 
@@ -151,27 +178,33 @@ impl Consumer {
     }
 }
 
-impl Session {
-    /// Handles `basic.consume`. When resuming, `claim` lists the messages that the consumer held on
-    /// its previous connection.
-    pub(super) fn basic_consume(
+impl Client {
+    /// Requests a new consumer. The answer is [`Answer::Subscribed`]. When resuming, `claim` lists the messages that the
+    /// consumer held on its previous connection.
+    ///
+    /// # Errors
+    /// The tag is in use, the queue doesn't exist or doesn't allow this consumer, or a limit is reached.
+    pub fn subscribe(
         &mut self,
         context: &mut SessionContext<'_>,
-        origin: Origin,
-        consume: &basic::Consume<'_>,
+        consume: &Subscribe<'_>,
         claim: Option<Claim>,
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
-        check_arguments(consume.arguments)?;
-        if consume.queue == DIRECT_REPLY_TO && claim.is_none() {
-            return self.consume_replies(context, origin, consume, out);
+        let number = consume.channel;
+        let channel = self.checked_channel(number)?;
+        if channel.consumer_tags.contains_key(consume.tag) {
+            let text = format!("attempt to reuse consumer tag '{}'", consume.tag);
+            return Err(Exception::connection(ReplyCode::NotAllowed, text));
         }
-        check_unused(self.open_channel(origin)?, consume.consumer_tag)?;
-        let queue = self.find_queue(context.topology, origin, consume.queue, Verb::Consume)?;
-        let tag = consumer_tag(consume.consumer_tag, context);
+        if consume.queue == DIRECT_REPLY_TO && claim.is_none() {
+            return self.consume_replies(context, consume, out);
+        }
+        let queue = self.find_queue(context.topology, consume.queue, Verb::Consume)?;
+        let tag = consumer_tag(consume.tag, context);
         let serial = self.last_serial.wrapping_add(1);
         let on_connection = self.consumers.len();
-        let channel = self.open_channel(origin)?;
+        let channel = self.checked_channel(number)?;
         if channel.consumer_tags.len() >= CONSUMERS_PER_CHANNEL {
             let text = format!("consumer limit per channel of {CONSUMERS_PER_CHANNEL} reached");
             return Err(Exception::channel(ReplyCode::PreconditionFailed, text));
@@ -210,16 +243,16 @@ impl Session {
         if !queue.is_temporary() {
             context.connection_counter.mark_worker();
         }
-        let can_claim = !consume.no_ack && self.can_claim(origin.channel, &settings);
+        let can_claim = !consume.no_ack && self.can_claim(number, &settings);
         let token = can_claim.then(|| new_token(context));
-        let channel = self.open_channel(origin)?;
-        channel.consumer_tags.insert(tag.clone(), serial);
+        let channel = self.checked_channel(number)?;
+        channel.consumer_tags.insert(Arc::clone(&tag), serial);
         self.last_serial = serial;
         let consumer = Consumer {
             shard: queue.shard,
             queue: queue.id,
-            channel: origin.channel,
-            tag: Arc::from(tag),
+            channel: number,
+            tag,
             no_ack: consume.no_ack,
             is_on_auto_delete: queue.auto_delete,
             prefetch: limits.consumer,
@@ -234,8 +267,11 @@ impl Session {
         self.used_queues.insert(queue.shard, queue.id);
         self.client_table_bytes += consumer.arguments.len();
         self.consumers.insert(serial, consumer);
-        if claim.is_some() && token.is_none() {
-            refuse_claim(origin.channel, out);
+        if let Some(claim) = &claim {
+            self.claim_bytes = size_of_val(claim.sequences.as_slice()) as u64;
+            if token.is_none() {
+                refuse_claim(number, out);
+            }
         }
         let input = match token {
             Some(token) => ShardInput::Claimant(Box::new(ClaimantRequest {
@@ -251,78 +287,64 @@ impl Session {
                 subscription,
             },
         };
-        let no_wait = consume.no_wait;
-        self.request_from_shard(
-            origin,
-            queue.clone(),
-            input,
-            Reply::ConsumeOk {
-                serial,
-                queue,
-                no_wait,
-            },
-            out,
-        );
+        let shard = queue.shard;
+        let request = ShardRequest::Subscribe { serial, queue };
+        self.request_from_shard(number, shard, input, request, out);
         Ok(())
     }
 
-    pub(super) fn basic_cancel(
+    /// Requests the removal of a consumer. The answer is [`Answer::Done`] after its last delivery, even if the tag is
+    /// unknown, as in RabbitMQ. Its unsettled deliveries stay with the channel.
+    ///
+    /// # Errors
+    /// The channel isn't open.
+    pub fn unsubscribe(
         &mut self,
-        origin: Origin,
-        cancel: &basic::Cancel<'_>,
+        number: u16,
+        tag: &str,
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
-        let serial = self
-            .open_channel(origin)?
-            .consumer_tags
-            .get(cancel.consumer_tag)
-            .copied();
-        let Some((serial, consumer)) =
-            serial.and_then(|serial| Some((serial, self.consumers.get(serial)?)))
-        else {
-            self.cancel_replies(origin, cancel.consumer_tag, out);
-            // RabbitMQ also confirms the cancellation of an unknown tag.
-            if !cancel.no_wait {
-                let ok = basic::CancelOk {
-                    consumer_tag: cancel.consumer_tag,
-                };
-                out.send(origin.channel, &ToClient::BasicCancelOk(ok));
-            }
-            return Ok(());
-        };
-        // Wait for the shard, so that messages in transit arrive before `basic.cancel-ok`.
-        out.send_to_shard(consumer.shard, consumer.unsubscribe(self.id, serial));
-        let reply = Reply::CancelOk {
-            serial,
-            tag: consumer.tag.clone(),
-            no_wait: cancel.no_wait,
-        };
-        self.waiting = Some(Waiting::Shard { origin, reply });
+        if let Some(&serial) = self.checked_channel(number)?.consumer_tags.get(tag)
+            && let Some(consumer) = self.consumers.get(serial)
+        {
+            let input = consumer.unsubscribe(self.id, serial);
+            let request = ShardRequest::Unsubscribe { serial };
+            self.request_from_shard(number, consumer.shard, input, request, out);
+        } else {
+            self.cancel_replies(number, tag, out);
+            out.answer(Ok(Answer::Done));
+        }
         Ok(())
     }
 
-    pub(super) fn basic_get(
+    /// Requests one message from a queue. The answer is [`Answer::Got`].
+    ///
+    /// # Errors
+    /// The queue doesn't exist, is a stream, or the user may not read from it.
+    pub fn get(
         &mut self,
         context: &mut SessionContext<'_>,
-        origin: Origin,
-        get: &basic::Get<'_>,
+        number: u16,
+        queue: &str,
+        no_ack: bool,
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
-        let queue = self.find_queue(context.topology, origin, get.queue, Verb::Get)?;
+        self.checked_channel(number)?;
+        let queue = self.find_queue(context.topology, queue, Verb::Get)?;
         self.check_get(context.topology, &queue)?;
         if !queue.is_temporary() {
             context.connection_counter.mark_worker();
         }
         let holder = ConsumerKey {
             connection: self.id,
-            channel: origin.channel,
+            channel: number,
             serial: 0,
         };
         self.used_queues.insert(queue.shard, queue.id);
-        let token = if get.no_ack {
+        let token = if no_ack {
             None
         } else {
-            self.token_of_get(context, origin, &queue)?
+            self.token_of_get(context, number, &queue)?
         };
         let input = match token {
             Some(token) => ShardInput::Claimant(Box::new(ClaimantRequest {
@@ -335,20 +357,16 @@ impl Session {
             None => ShardInput::Get {
                 queue: queue.id,
                 holder,
-                no_ack: get.no_ack,
+                no_ack,
             },
         };
-        self.request_from_shard(
-            origin,
-            queue.clone(),
-            input,
-            Reply::Get {
-                queue,
-                no_ack: get.no_ack,
-                token,
-            },
-            out,
-        );
+        let shard = queue.shard;
+        let request = ShardRequest::Get {
+            queue,
+            no_ack,
+            token,
+        };
+        self.request_from_shard(number, shard, input, request, out);
         Ok(())
     }
 
@@ -357,15 +375,13 @@ impl Session {
     fn token_of_get(
         &mut self,
         context: &mut SessionContext<'_>,
-        origin: Origin,
+        number: u16,
         queue: &QueueRecord,
     ) -> Result<Option<ClaimToken>, Exception> {
-        if !self.capabilities.claims
-            || !self.can_claim(origin.channel, &context.topology.settings(queue))
-        {
+        if !self.can_resume || !self.can_claim(number, &context.topology.settings(queue)) {
             return Ok(None);
         }
-        let channel = self.open_channel(origin)?;
+        let channel = self.checked_channel(number)?;
         let secret = channel.get_secret.get_or_insert_with(|| new_token(context));
         let of_queue = 2 * u64::from(queue.id.0);
         Ok(Some(ClaimToken(secret.0.wrapping_add(of_queue))))
@@ -386,107 +402,73 @@ impl Session {
         }
     }
 
-    pub(super) fn queue_purge(
+    /// Requests the deletion of a queue's ready messages. The answer is [`Answer::Deleted`] once the purge is committed,
+    /// because until then a crash or a leader change would bring the messages back.
+    ///
+    /// # Errors
+    /// The queue doesn't exist, or the user may not purge it.
+    pub fn purge(
         &mut self,
-        context: &SessionContext<'_>,
-        origin: Origin,
-        purge: &queue::Purge<'_>,
+        topology: &Topology,
+        number: u16,
+        name: &str,
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
-        let queue = self.find_queue(context.topology, origin, purge.queue, Verb::Purge)?;
-        if context.topology.settings(&queue).kind == QueueKind::Stream {
+        let queue = self.find_queue(topology, name, Verb::Purge)?;
+        if topology.settings(&queue).kind == QueueKind::Stream {
             // Stream readers cannot otherwise remove messages, so purging requires permission to
             // delete the queue.
-            self.find_queue(context.topology, origin, purge.queue, Verb::Delete)?;
+            self.find_queue(topology, name, Verb::Delete)?;
         }
         out.purges.push(Arc::clone(&queue.name));
         let input = ShardInput::Purge {
             queue: queue.id,
             connection: self.id,
         };
-        let reply = Reply::Purge {
-            queue: Arc::clone(&queue),
-            no_wait: purge.no_wait,
-        };
-        self.request_from_shard(origin, queue, input, reply, out);
+        let shard = queue.shard;
+        self.request_from_shard(number, shard, input, ShardRequest::Purge { queue }, out);
         Ok(())
     }
 
-    /// Sends `queue.purge-ok` once the purge is committed. Until then, a crash or a leader change
-    /// would bring the messages back.
-    fn confirm_purge(
-        &mut self,
-        origin: Origin,
-        queue: Arc<QueueRecord>,
-        count: u64,
-        out: &mut SessionOutput,
-    ) {
-        if !queue.is_logged() {
-            return send_purge_ok(origin, count, out);
-        }
-        let input = ShardInput::Sync {
-            connection: self.id,
-        };
-        let reply = Reply::PurgeOk {
-            shard: queue.shard,
-            count,
-        };
-        self.request_from_shard(origin, queue, input, reply, out);
-    }
-
-    /// Returns whether the next [`Event::Synced`] from `sender` is for a purge rather than
-    /// `claim.sync`. Any earlier `claim.sync` has been answered by then, because a purge queues
-    /// behind deferred inputs.
+    /// Returns whether the next [`Event::Synced`] from `sender` is for a purge rather than [`Self::sync`]. Any earlier sync
+    /// has been answered by then, because a purge queues behind deferred inputs.
     pub(super) fn awaits_commit_of_purge(&self, sender: ShardId) -> bool {
         matches!(
             self.waiting,
-            Some(Waiting::Shard { reply: Reply::PurgeOk { shard, .. }, .. }) if shard == sender
+            Some(Waiting::Shard { request: ShardRequest::CommitPurge { shard, .. }, .. }) if shard == sender
         )
     }
 
-    /// Asks the shard for the message and consumer counts in `queue.declare-ok`.
-    pub(super) fn count(
-        &mut self,
-        origin: Origin,
-        queue: Arc<QueueRecord>,
-        no_wait: bool,
-        out: &mut SessionOutput,
-    ) {
+    /// Asks the shard for the counts in [`Answer::Queue`].
+    pub(super) fn count(&mut self, number: u16, queue: Arc<QueueRecord>, out: &mut SessionOutput) {
         let input = ShardInput::Count {
             queue: queue.id,
             connection: self.id,
         };
-        self.request_from_shard(
-            origin,
-            queue.clone(),
-            input,
-            Reply::DeclareOk { queue, no_wait },
-            out,
-        );
+        let shard = queue.shard;
+        self.request_from_shard(number, shard, input, ShardRequest::Count { queue }, out);
     }
 
     pub(super) fn request_from_shard(
         &mut self,
-        origin: Origin,
-        queue: Arc<QueueRecord>,
+        channel: u16,
+        shard: ShardId,
         input: ShardInput,
-        reply: Reply,
+        request: ShardRequest,
         out: &mut SessionOutput,
     ) {
-        out.send_to_shard(queue.shard, input);
-        self.waiting = Some(Waiting::Shard { origin, reply });
+        out.send_to_shard(shard, input);
+        self.waiting = Some(Waiting::Shard { channel, request });
     }
 
     /// Looks up a queue and checks that this connection may perform `verb` on it.
     pub(super) fn find_queue(
-        &mut self,
+        &self,
         topology: &Topology,
-        origin: Origin,
         name: &str,
         verb: Verb,
     ) -> Result<Arc<QueueRecord>, Exception> {
-        let name = self.queue_name(origin, name)?;
-        topology.accessible_queue(&self.identity, &self.vhost, &name, self.id, verb)
+        topology.accessible_queue(&self.identity, &self.vhost, name, self.id, verb)
     }
 
     fn no_queue(&self, name: &str) -> Exception {
@@ -496,126 +478,118 @@ impl Session {
         )
     }
 
-    /// Completes a method after a shard has answered.
-    pub(super) fn shard_answered(
-        &mut self,
-        origin: Origin,
-        reply: Reply,
-        answer: Event,
-        out: &mut SessionOutput,
-    ) -> Result<(), Exception> {
-        match (reply, answer) {
-            (
-                Reply::ConsumeOk {
-                    serial,
-                    queue,
-                    no_wait,
-                },
-                Event::Subscribed(_, result),
-            ) => match result {
-                Ok(()) => {
-                    if let (Some(consumer), false) = (self.consumers.get(serial), no_wait) {
-                        if let Some(token) = consumer.token {
-                            send_identity(origin.channel, token, 0, out);
-                        }
-                        let ok = basic::ConsumeOk {
-                            consumer_tag: &consumer.tag,
-                        };
-                        out.send(origin.channel, &ToClient::BasicConsumeOk(ok));
-                    }
-                    Ok(())
-                }
-                Err(error) => {
-                    self.end_consumer(serial, out);
-                    Err(self.subscribe_exception(error, &queue.name))
-                }
-            },
-            (
-                Reply::CancelOk {
-                    serial,
-                    tag,
-                    no_wait,
-                },
-                Event::Unsubscribed(_),
-            ) => {
+    /// Completes the pending request if `event` answers it. Other events are stale ones for consumers of a closed channel.
+    pub(super) fn shard_answered(&mut self, event: Event, out: &mut SessionOutput) {
+        let is_answered = |waiting: &mut Waiting| match waiting {
+            Waiting::Shard { request, .. } => request.expects(&event),
+            _ => false,
+        };
+        let Some(Waiting::Shard { channel, request }) = self.waiting.take_if(is_answered) else {
+            return;
+        };
+        self.claim_bytes = 0;
+        if self.channel(channel).is_none() {
+            return self.answer_for_closed_channel(channel, &request, &event, out);
+        }
+        let answer = match (request, event) {
+            (ShardRequest::Subscribe { serial, .. }, Event::Subscribed(_, Ok(()))) => {
+                let Some(consumer) = self.consumers.get(serial) else {
+                    return;
+                };
+                Ok(Answer::Subscribed {
+                    tag: Arc::clone(&consumer.tag),
+                    token: consumer.token,
+                })
+            }
+            (ShardRequest::Subscribe { serial, queue }, Event::Subscribed(_, Err(error))) => {
                 self.end_consumer(serial, out);
-                if !no_wait {
-                    out.send(
-                        origin.channel,
-                        &ToClient::BasicCancelOk(basic::CancelOk { consumer_tag: &tag }),
-                    );
-                }
-                Ok(())
+                Err(self.subscribe_exception(error, &queue.name))
+            }
+            (ShardRequest::Unsubscribe { serial }, _) => {
+                self.end_consumer(serial, out);
+                Ok(Answer::Done)
             }
             (
-                Reply::Get {
+                ShardRequest::Get {
                     queue,
                     no_ack,
                     token,
                 },
                 Event::Got(got),
-            ) => {
-                match got {
-                    None => {
-                        out.counts.get_empty += 1;
-                        self.open_channel(origin)?.counters.get_empty += 1;
-                        out.send(origin.channel, &ToClient::BasicGetEmpty(basic::GetEmpty));
-                    }
-                    Some(message) => {
-                        if let Some((token, sequence)) = token.zip(message.delivery.sequence) {
-                            send_identity(origin.channel, token, sequence, out);
-                        }
-                        self.got(origin, &queue, &message, no_ack, out)?;
-                    }
-                }
-                Ok(())
+            ) => self.got(channel, queue.shard, got, no_ack, token, out),
+            (ShardRequest::Count { queue }, Event::Counted(Some((ready, consumers)))) => {
+                Ok(Answer::Queue {
+                    name: Arc::clone(&queue.name),
+                    ready,
+                    consumers,
+                })
             }
-            (Reply::DeclareOk { queue, no_wait }, Event::Counted(counts)) => {
-                let (ready, consumers) = counts.ok_or_else(|| self.no_queue(&queue.name))?;
-                if !no_wait {
-                    let ok = queue::DeclareOk {
-                        queue: &queue.name,
-                        message_count: count_field(ready),
-                        consumer_count: count_field(consumers),
-                    };
-                    out.send(origin.channel, &ToClient::QueueDeclareOk(ok));
-                }
-                Ok(())
+            (ShardRequest::Count { queue }, _) => Err(self.no_queue(&queue.name)),
+            (ShardRequest::Purge { queue }, Event::Purged(count)) if queue.is_logged() => {
+                let (shard, connection) = (queue.shard, self.id);
+                let input = ShardInput::Sync { connection };
+                let request = ShardRequest::CommitPurge { shard, count };
+                return self.request_from_shard(channel, shard, input, request, out);
             }
-            (Reply::Purge { queue, no_wait }, Event::Purged(count)) => {
-                if !no_wait {
-                    self.confirm_purge(origin, queue, count, out);
-                }
-                Ok(())
-            }
-            (Reply::PurgeOk { count, .. }, Event::Synced) => {
-                send_purge_ok(origin, count, out);
-                Ok(())
-            }
-            // [`Reply::expects`] has excluded other events.
-            _ => Ok(()),
-        }
+            (ShardRequest::Purge { .. }, Event::Purged(count))
+            | (ShardRequest::CommitPurge { count, .. }, _) => Ok(Answer::Deleted(count)),
+            // [`ShardRequest::expects`] has excluded other events.
+            _ => return,
+        };
+        out.answer(answer);
     }
 
-    /// Requeues the message of a `basic.get` whose channel closed before the shard answered. This
-    /// happens after a consumer timeout on the channel.
-    pub(super) fn answer_for_closed_channel(
+    /// Counts the result of [`Self::get`], and gives its message a delivery tag.
+    fn got(
+        &mut self,
+        number: u16,
+        shard: ShardId,
+        got: Option<GotMessage>,
+        no_ack: bool,
+        token: Option<ClaimToken>,
+        out: &mut SessionOutput,
+    ) -> Result<Answer, Exception> {
+        let channel = self.checked_channel(number)?;
+        let Some(GotMessage { delivery, ready }) = got else {
+            out.counts.get_empty += 1;
+            channel.counters.get_empty += 1;
+            return Ok(Answer::Got(None));
+        };
+        let held = HeldDelivery {
+            shard,
+            queue: delivery.queue,
+            position: delivery.position,
+            holder: ReceivedBy::GET,
+        };
+        let delivery_tag = channel.next_delivery_tag((!no_ack).then_some(held));
+        out.count_get(delivery.is_redelivered(), no_ack, &mut channel.counters);
+        if let Some(tracing) = &mut self.tracing {
+            let view = MessageView::sent(&delivery.message);
+            let tag = (!no_ack).then_some(delivery_tag);
+            tracing.sent(number, delivery.queue, view, tag, out);
+        }
+        Ok(Answer::Got(Some(Box::new(Fetched {
+            resume: token.zip(delivery.sequence),
+            delivery,
+            delivery_tag,
+            ready,
+        }))))
+    }
+
+    /// Requeues a fetched message whose channel closed before the shard answered. This happens after a consumer timeout on
+    /// the channel.
+    fn answer_for_closed_channel(
         &self,
-        origin: Origin,
-        reply: &Reply,
-        answer: &Event,
+        number: u16,
+        request: &ShardRequest,
+        event: &Event,
         out: &mut SessionOutput,
     ) {
-        if let (
-            Reply::Get {
-                queue,
-                no_ack: false,
-                ..
-            },
-            Event::Got(Some(GotMessage { delivery, .. })),
-        ) = (reply, answer)
+        if let ShardRequest::Get { queue, no_ack, .. } = request
+            && !no_ack
+            && let Event::Got(Some(got)) = event
         {
-            return_delivery(queue.shard, self.key_of(origin.channel), delivery, out);
+            return_delivery(queue.shard, self.key_of(number), &got.delivery, out);
         }
     }
 
@@ -627,7 +601,7 @@ impl Session {
                 ReplyCode::PreconditionFailed,
                 format!("consumer limit per stream of {STREAM_CONSUMERS} reached"),
             ),
-            // A policy reached the queue after `basic_consume` had checked its settings.
+            // A policy reached the queue after `subscribe` had checked its settings.
             SubscribeError::NoAcknowledgements => {
                 self.requires_acks(queue, "a new ordering-key or max-unacked policy")
             }
@@ -646,35 +620,10 @@ impl Session {
 }
 
 /// Returns the client's consumer tag, or a generated one if it is empty.
-pub(super) fn consumer_tag(given: &str, context: &mut SessionContext<'_>) -> String {
-    match given {
-        "" => format!(
-            "amq.ctag-{}",
-            base64url::encode((context.random)(), base64url::KEY_LEN)
-        ),
-        tag => tag.to_string(),
+pub(super) fn consumer_tag(given: &str, context: &mut SessionContext<'_>) -> Arc<str> {
+    if !given.is_empty() {
+        return given.into();
     }
-}
-
-/// Rejects a consumer tag that the channel already uses.
-pub(super) fn check_unused(channel: &Channel, tag: &str) -> Result<(), Exception> {
-    if channel.consumer_tags.contains_key(tag) {
-        return Err(Exception::connection(
-            ReplyCode::NotAllowed,
-            format!("attempt to reuse consumer tag '{tag}'"),
-        ));
-    }
-    Ok(())
-}
-
-/// Converts a count to a 32-bit protocol field, saturating on overflow.
-pub(super) fn count_field(count: u64) -> u32 {
-    u32::try_from(count).unwrap_or(u32::MAX)
-}
-
-fn send_purge_ok(origin: Origin, count: u64, out: &mut SessionOutput) {
-    let ok = queue::PurgeOk {
-        message_count: count_field(count),
-    };
-    out.send(origin.channel, &ToClient::QueuePurgeOk(ok));
+    let key = base64url::encode((context.random)(), base64url::KEY_LEN);
+    format!("amq.ctag-{key}").into()
 }

@@ -1,17 +1,18 @@
-//! Validates the flags and arguments of `basic.consume` for the type of the queue.
+//! Validates the flags and arguments of a new consumer for the type of the queue.
 
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use warren_amqp::{ReplyCode, Table, Value, basic, limits};
+use warren_amqp::{ReplyCode, Value};
 use warren_model::Exception;
 use warren_model::time::interval_millis;
 use warren_queue::{
     DeadLettering, QueueKind, QueueSettings, StreamOffset, StreamSubscription, Subscription,
 };
 
+use super::Subscribe;
 use super::prefetch::Prefetch;
 use crate::limits::STREAM_FILTERS;
 
@@ -29,10 +30,10 @@ const ARGUMENTS: [(&str, &[QueueKind]); 5] = [
 /// one would push the fix out of the reply text.
 const QUOTED_NAME_BYTES: usize = 48;
 
-/// A `basic.consume` on an existing queue.
+/// A new consumer of an existing queue.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ConsumeRequest<'a> {
-    pub(super) consume: &'a basic::Consume<'a>,
+    pub(super) consume: &'a Subscribe<'a>,
     pub(super) settings: &'a QueueSettings,
     pub(super) queue: &'a str,
     pub(super) vhost: &'a str,
@@ -166,7 +167,7 @@ impl ConsumeRequest<'_> {
     }
 
     fn argument(&self, name: &str) -> Option<Value<'_>> {
-        // `check_arguments` has validated the table.
+        // The protocol has validated the table.
         self.consume.arguments.get(name).ok().flatten()
     }
 
@@ -223,13 +224,6 @@ pub(super) fn no_consumers(queue: &str, vhost: &str) -> Exception {
         "queue '{queue}' in vhost '{vhost}' stores the messages of a delayed exchange and cannot have consumers"
     );
     Exception::channel(ReplyCode::AccessRefused, text)
-}
-
-/// Checks that the arguments table is well-formed and within limits.
-pub(super) fn check_arguments(arguments: Table<'_>) -> Result<(), Exception> {
-    arguments
-        .validate(&limits::TABLE)
-        .map_err(|error| Exception::connection(error.reply_code(), format!("arguments: {error}")))
 }
 
 /// Parses `x-stream-offset`: `first`, `last`, `next`, a number, a timestamp, or an age such as
@@ -294,16 +288,15 @@ fn type_name(kind: QueueKind) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use warren_amqp::TableBuilder;
+    use warren_amqp::{Table, TableBuilder};
 
     fn request(arguments: Table<'_>, settings: &QueueSettings) -> Result<Subscription, Exception> {
-        let consume = basic::Consume {
+        let consume = Subscribe {
+            channel: 1,
             queue: "q",
-            consumer_tag: "t",
-            no_local: false,
+            tag: "t",
             no_ack: false,
             exclusive: false,
-            no_wait: false,
             arguments,
         };
         ConsumeRequest {
@@ -356,13 +349,12 @@ mod tests {
 
     #[test]
     fn exclusive_consumers_need_a_classic_queue_without_single_active_consumer() {
-        let exclusive = basic::Consume {
+        let exclusive = Subscribe {
+            channel: 1,
             queue: "q",
-            consumer_tag: "t",
-            no_local: false,
+            tag: "t",
             no_ack: false,
             exclusive: true,
-            no_wait: false,
             arguments: Table::EMPTY,
         };
         let asked = |kind, single_active_consumer| {

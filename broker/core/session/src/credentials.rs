@@ -1,19 +1,19 @@
-//! Login, expiry and renewal of credentials (`connection.update-secret`).
+//! Login, expiry and renewal of credentials.
 
 use alloc::format;
-use alloc::string::ToString;
+use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::mem::discriminant;
 
-use warren_amqp::{ReplyCode, ToClient, connection};
+use warren_amqp::ReplyCode;
 use warren_model::{Exception, Instant, Secret};
 use warren_topology::{Identity, Topology};
 
-use super::output::{Login, LoginRequest};
-use super::route_cache::RouteCache;
-use super::{Origin, Session, SessionOutput, State, Waiting};
+use crate::client::Waiting;
 use crate::limits::RENEWAL_GRACE_MILLIS;
+use crate::route_cache::RouteCache;
+use crate::{Answer, CancelReason, Client, Login, LoginRequest, SessionOutput, sasl};
 
 /// The result of a successful login.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,59 +24,114 @@ pub struct AuthenticatedUser {
     pub expires: Option<Instant>,
 }
 
-impl Session {
-    /// Handles the answer to [`SessionOutput::login`]. `user` is `None` if the credentials are
-    /// invalid.
-    pub fn handle_login_result(
+/// The answer to [`SessionOutput::login`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LoginResult {
+    /// The credentials are valid.
+    Accepted(AuthenticatedUser),
+    /// The credentials are invalid.
+    Refused,
+    /// The credentials can't be checked right now, for this reason.
+    Unavailable(&'static str),
+}
+
+impl Client {
+    /// Returns the SASL mechanisms to offer, separated by spaces.
+    pub fn mechanisms(&self) -> &'static [u8] {
+        let is_certified = self.options.certified_user.is_some();
+        sasl::mechanisms(is_certified, self.options.passwords)
+    }
+
+    /// Requests a login with a SASL `response`. The answer is [`Answer::Done`], 403 if the credentials are invalid, or
+    /// 320 if they can't be checked.
+    ///
+    /// # Errors
+    /// The mechanism wasn't offered, or the response is malformed. The text is meant for the broker's logs.
+    pub fn log_in(
         &mut self,
-        login: Option<AuthenticatedUser>,
-        topology: &Topology,
+        mechanism: &str,
+        response: &[u8],
         out: &mut SessionOutput,
-    ) {
-        match self.waiting.take() {
-            Some(Waiting::Login) => self.logged_in(login, out),
-            Some(Waiting::Secret { origin }) => match self.renew(login, topology, out) {
-                Ok(()) => out.send(
-                    0,
-                    &ToClient::ConnectionUpdateSecretOk(connection::UpdateSecretOk),
-                ),
-                Err(exception) => self.fail(origin, exception, out),
-            },
-            other => self.waiting = other,
+    ) -> Result<(), String> {
+        self.mechanism = mechanism.to_string();
+        if self.options.passwords.excludes(mechanism) {
+            return Err(format!(
+                "the client sent a password with the mechanism {mechanism}, which password_mechanisms or tls.login_required excludes"
+            ));
+        }
+        match sasl::read_response(mechanism, response, self.options.certified_user.as_ref()) {
+            Some(Some(request)) => {
+                out.login = Some(request);
+                self.waiting = Some(Waiting::Login);
+                Ok(())
+            }
+            Some(None) => Err(format!("the client's {mechanism} response is malformed")),
+            None => Err(format!(
+                "the client wants the unknown mechanism '{mechanism}'"
+            )),
         }
     }
 
-    /// Handles `connection.update-secret`. If the current credentials never expire, as with a
-    /// password, any secret is accepted, as in RabbitMQ.
-    pub(super) fn update_secret(
-        &mut self,
-        origin: Origin,
-        update: &connection::UpdateSecret<'_>,
-        out: &mut SessionOutput,
-    ) {
+    /// Requests that `token` replace the current credentials. The answer is [`Answer::Done`] or 530. If the current
+    /// credentials never expire, as with a password, any token is accepted, as in RabbitMQ.
+    pub fn renew_token(&mut self, token: &[u8], out: &mut SessionOutput) {
         if self.expires.is_none() {
-            return out.send(
-                0,
-                &ToClient::ConnectionUpdateSecretOk(connection::UpdateSecretOk),
-            );
+            return out.answer(Ok(Answer::Done));
         }
-        let password = Secret::from(update.new_secret);
         out.login = Some(LoginRequest::Password(Login {
             user: self.identity.name().to_string(),
-            password,
+            password: Secret::from(token),
         }));
-        self.waiting = Some(Waiting::Secret { origin });
+        self.waiting = Some(Waiting::Renewal);
+    }
+
+    pub(crate) fn handle_login_result(
+        &mut self,
+        result: LoginResult,
+        topology: &Topology,
+        out: &mut SessionOutput,
+    ) {
+        let result = match self.waiting.take() {
+            Some(Waiting::Login) => self.logged_in(result),
+            Some(Waiting::Renewal) => self.renew(result, topology, out),
+            other => {
+                self.waiting = other;
+                return;
+            }
+        };
+        out.answer(result.map(|()| Answer::Done));
+    }
+
+    fn logged_in(&mut self, result: LoginResult) -> Result<(), Exception> {
+        match result {
+            LoginResult::Accepted(AuthenticatedUser { identity, expires }) => {
+                self.identity = identity;
+                self.expires = expires;
+                Ok(())
+            }
+            LoginResult::Refused => {
+                let text = format!(
+                    "Login was refused using authentication mechanism {}. For details see the broker logfile.",
+                    self.mechanism
+                );
+                Err(Exception::connection(ReplyCode::AccessRefused, text))
+            }
+            // Many clients would not retry after a 403.
+            LoginResult::Unavailable(reason) => {
+                Err(Exception::connection(ReplyCode::ConnectionForced, reason))
+            }
+        }
     }
 
     /// Replaces the credentials and checks all permissions again. Consumers without permission are
     /// cancelled, as in RabbitMQ 4.3.
     fn renew(
         &mut self,
-        login: Option<AuthenticatedUser>,
+        result: LoginResult,
         topology: &Topology,
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
-        let Some(AuthenticatedUser { identity, expires }) = login else {
+        let LoginResult::Accepted(AuthenticatedUser { identity, expires }) = result else {
             return Err(Exception::connection(
                 ReplyCode::NotAllowed,
                 "Secret update failed",
@@ -108,35 +163,27 @@ impl Session {
         Ok(())
     }
 
-    /// Cancels a consumer, even if its client does not support `basic.cancel`.
     fn revoke(&mut self, serial: u32, out: &mut SessionOutput) {
         let Some(consumer) = self.end_consumer(serial, out) else {
             return;
         };
         out.send_to_shard(consumer.shard, consumer.unsubscribe(self.id, serial));
-        self.notify_of_cancel(&consumer, out);
+        out.emit(consumer.cancelled(CancelReason::PermissionRevoked));
     }
 
-    /// Closes the connection if its user or virtual host was deleted, as in RabbitMQ. Token users
-    /// are not affected by the deletion of a user with the same name.
-    pub fn close_if_deleted(
-        &mut self,
-        users: &[Arc<str>],
-        vhosts: &[Arc<str>],
-        out: &mut SessionOutput,
-    ) {
-        if !matches!(self.state, State::Running) {
-            return;
+    /// Returns the reason to close the connection if its user or virtual host is among the deleted ones.
+    pub(crate) fn deleted_owner(&self, users: &[Arc<str>], vhosts: &[Arc<str>]) -> Option<String> {
+        if !self.is_open() {
+            return None;
         }
-        let of_user = matches!(&self.identity, Identity::User(user) | Identity::Node(user) if users.contains(user));
-        let text = if of_user {
-            format!("user '{}' is deleted", self.identity.name())
+        if matches!(&self.identity, Identity::User(user) | Identity::Node(user) if users.contains(user))
+        {
+            Some(format!("user '{}' is deleted", self.identity.name()))
         } else if vhosts.contains(&self.vhost) {
-            format!("vhost '{}' is deleted", self.vhost)
+            Some(format!("vhost '{}' is deleted", self.vhost))
         } else {
-            return;
-        };
-        self.close(Origin::none(0), ReplyCode::ConnectionForced, &text, out);
+            None
+        }
     }
 
     /// Returns when credential expiry closes the connection. A pending renewal adds a grace period,
@@ -145,25 +192,13 @@ impl Session {
     pub(super) fn expiry_deadline(&self) -> Option<Instant> {
         let expires = self.expires?;
         match self.waiting {
-            Some(Waiting::Secret { .. }) => Some(expires.after_millis(RENEWAL_GRACE_MILLIS)),
+            Some(Waiting::Renewal) => Some(expires.after_millis(RENEWAL_GRACE_MILLIS)),
             _ => Some(expires),
         }
     }
 
-    /// Closes the connection if its credentials have expired. Call this method after
-    /// [`Session::next_deadline`], even on a busy connection.
-    pub fn close_if_expired(&mut self, now: Instant, out: &mut SessionOutput) {
-        if matches!(self.state, State::Running)
-            && self
-                .expiry_deadline()
-                .is_some_and(|deadline| now >= deadline)
-        {
-            self.close(
-                Origin::none(0),
-                ReplyCode::ConnectionForced,
-                "credential expired",
-                out,
-            );
-        }
+    /// Returns whether the connection must close because its credentials have expired.
+    pub(crate) fn has_expired(&self, now: Instant) -> bool {
+        self.is_open() && self.expiry_deadline().is_some_and(|at| now >= at)
     }
 }

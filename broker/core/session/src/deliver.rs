@@ -1,173 +1,139 @@
-//! Delivers messages to consumers and `basic.get`, and handles broker-initiated consumer
-//! cancellation.
+//! Delivers messages to consumers, returns delivery credit, and handles consumers that the broker has removed.
 
-use alloc::format;
+use warren_model::spare_capacity::SpareCapacity;
+use warren_model::{ChannelKey, ConsumerKey, QueueId, ShardId};
+use warren_queue::limits::DELIVERY_CREDIT_MESSAGES;
+use warren_queue::{Delivery, PositionRange, Settlement};
 
-use warren_amqp::delivery::{Content, encode_deliver, encode_get_ok};
-use warren_amqp::{ReplyCode, ToClient, basic};
-use warren_model::{ChannelKey, ConsumerKey, Exception, QueueId, ShardId};
-use warren_queue::{Delivery, GotMessage, PositionRange, Settlement};
-use warren_topology::QueueRecord;
+use crate::consume::Consumer;
+use crate::prefetch::DeferredDelivery;
+use crate::trace::MessageView;
+use crate::unacked::{HeldDelivery, ReceivedBy};
+use crate::{CancelReason, Client, ClientEvent, OutgoingMessage, SessionOutput};
 
-use super::channel::Channel;
-use super::claims::send_identity;
-use super::consume::{Consumer, count_field};
-use super::declare::Reply;
-use super::prefetch::DeferredDelivery;
-use super::trace::{MessageView, Tracing};
-use super::unacked::{HeldDelivery, ReceivedBy};
-use super::{Origin, Session, SessionOutput, Waiting};
-
-impl Session {
-    /// Sends `basic.get-ok`.
-    pub(super) fn got(
-        &mut self,
-        origin: Origin,
-        queue: &QueueRecord,
-        got: &GotMessage,
-        no_ack: bool,
-        out: &mut SessionOutput,
-    ) -> Result<(), Exception> {
-        let GotMessage { delivery, ready } = got;
-        let number = origin.channel;
-        let frame_max = self.frame_max;
-        let channel = self.open_channel(origin)?;
-        let held = HeldDelivery {
-            shard: queue.shard,
-            queue: queue.id,
-            position: delivery.position,
-            holder: ReceivedBy::GET,
-        };
-        let delivery_tag = channel.next_delivery_tag((!no_ack).then_some(held));
-        let message = &delivery.message;
-        let method = basic::GetOk {
-            delivery_tag,
-            redelivered: delivery.is_redelivered(),
-            exchange: message.exchange(),
-            routing_key: message.short_routing_key(),
-            message_count: count_field(*ready),
-        };
-        let header = delivery.header();
-        let content = Content {
-            header_payload: &header,
-            body: message.body(),
-        };
-        out.count_get(method.redelivered, no_ack, &mut channel.counters);
-        encode_get_ok(number, &method, content, frame_max, &mut out.frames);
-        if let Some(tracing) = &mut self.tracing {
-            tracing.sent(
-                number,
-                queue.id,
-                MessageView::sent(message),
-                (!no_ack).then_some(delivery_tag),
-                out,
-            );
-        }
-        Ok(())
-    }
-
-    /// Sends a message to a consumer. If the prefetch limit of the channel is reached, the message
-    /// is deferred.
-    pub(super) fn deliver(
-        &mut self,
+impl Client {
+    /// Takes a delivery from its queue. Returns the message to send, or `None` if it has gone back to the queue or has been
+    /// deferred because of the channel's prefetch limit.
+    pub(crate) fn deliver<'a>(
+        &'a mut self,
         shard: ShardId,
         key: ConsumerKey,
-        delivery: Delivery,
+        delivery: &'a Delivery,
         out: &mut SessionOutput,
-    ) {
+    ) -> Option<OutgoingMessage<'a>> {
         let serial = key.serial;
         let Some(consumer) = self.consumers.get_mut(serial) else {
             // The consumer has ended. Return the message, unless the connection has already
             // detached from the queue.
             if self.used_queues.contains(shard, delivery.queue) {
-                return_delivery(shard, key.on_channel(), &delivery, out);
+                return_delivery(shard, key.on_channel(), delivery, out);
             }
-            return;
-        };
-        let Some(channel) = self.channels.get_mut(consumer.channel) else {
-            return;
+            return None;
         };
         if consumer.is_paused {
             // The deferred messages went back to the queue, and this one must not overtake them.
             consumer.sent(delivery.message.size());
-            return return_delivery(shard, key.on_channel(), &delivery, out);
+            return_delivery(shard, key.on_channel(), delivery, out);
+            return None;
         }
-        let deferred = DeferredDelivery {
-            shard,
-            serial,
-            delivery,
-        };
+        let channel = self.channels.get_mut(consumer.channel)?;
         if channel.is_full() && consumer.shares_prefetch {
-            channel.deferred.push_back(deferred);
+            channel.deferred.push_back(DeferredDelivery {
+                shard,
+                serial,
+                delivery: delivery.clone(),
+            });
             self.full_channels.note_deferred();
-        } else {
-            let sender = Sender {
-                consumer,
-                channel,
-                frame_max: self.frame_max,
-                tracing: self.tracing.as_deref_mut(),
-            };
-            if sender.send(&deferred, out) {
-                self.grants_due.push(serial);
-            }
-        }
-        if channel.is_full() {
             self.full_channels.note_full();
+            return None;
         }
+        self.send(shard, serial, delivery, out)
     }
 
-    /// Sends deferred deliveries up to the channel's prefetch limit. If capacity remains, unpauses
-    /// the next paused consumer.
-    pub(super) fn resume_deliveries(&mut self, number: u16, out: &mut SessionOutput) {
-        let Some(channel) = self.channels.get_mut(number) else {
-            return;
+    /// Counts a delivery as sent, and returns it for the protocol. Returns `None` if the consumer has been removed, which
+    /// has already requeued the message.
+    #[inline(always)]
+    pub(crate) fn send<'a>(
+        &'a mut self,
+        shard: ShardId,
+        serial: u32,
+        delivery: &'a Delivery,
+        out: &mut SessionOutput,
+    ) -> Option<OutgoingMessage<'a>> {
+        let consumer = self.consumers.get_mut(serial)?;
+        let channel = self.channels.get_mut(consumer.channel)?;
+        let message = &delivery.message;
+        let held = HeldDelivery {
+            shard,
+            queue: delivery.queue,
+            position: delivery.position,
+            holder: ReceivedBy::of(serial),
         };
-        while !channel.is_full()
-            && let Some(deferred) = channel.deferred.pop_front()
-        {
-            // Skip deliveries for a removed consumer: they have already been requeued.
-            let Some(consumer) = self.consumers.get_mut(deferred.serial) else {
-                continue;
-            };
-            let sender = Sender {
-                consumer,
-                channel,
-                frame_max: self.frame_max,
-                tracing: self.tracing.as_deref_mut(),
-            };
-            if sender.send(&deferred, out) {
-                self.grants_due.push(deferred.serial);
-            }
-        }
+        let delivery_tag = channel.next_delivery_tag((!consumer.no_ack).then_some(held));
+        channel.paused.last_served = serial;
         if channel.is_full() {
             self.full_channels.note_full();
-        } else if let Some(serial) = channel.paused.pop_next() {
-            self.resume_consumer(serial, out);
         }
+        let redelivered = delivery.is_redelivered();
+        out.count_delivery(redelivered, consumer.no_ack, &mut channel.counters);
+        if let Some(tracing) = &mut self.tracing {
+            let tag = (!consumer.no_ack).then_some(delivery_tag);
+            let view = MessageView::sent(message);
+            tracing.sent(consumer.channel, delivery.queue, view, tag, out);
+        }
+        if consumer.sent(message.size()) {
+            self.grants_due.push(serial);
+        }
+        Some(OutgoingMessage {
+            channel: consumer.channel,
+            consumer_tag: &consumer.tag,
+            delivery_tag,
+            redelivered,
+            delivery_count: delivery.delivery_count,
+            offset: delivery.offset,
+            resume: consumer.token.zip(delivery.sequence),
+            message,
+        })
     }
 
-    /// Removes a consumer whose queue was deleted, and sends `basic.cancel` if the client
-    /// advertised `consumer_cancel_notify`.
+    /// Limits this connection's unacknowledged messages while the node is low on memory, because
+    /// they cost a queue more memory than ready messages.
+    pub fn set_memory_low(&mut self, is_low: bool) {
+        self.is_memory_low = is_low;
+    }
+
+    /// Replenishes delivery credit. Call this once all output has been written to the socket. While
+    /// memory is scarce, also call it after [`Session::receive`](crate::Session::receive), which may have processed
+    /// acknowledgements.
+    pub fn handle_flush(&mut self, out: &mut SessionOutput) {
+        if self.is_memory_low && self.unacknowledged() > DELIVERY_CREDIT_MESSAGES.into() {
+            return;
+        }
+        while let Some(serial) = self.grants_due.pop() {
+            if let Some(consumer) = self.consumers.get_mut(serial) {
+                let (shard, grant) = consumer.grant(self.id, serial);
+                out.send_to_shard(shard, grant);
+            }
+        }
+        self.grants_due.release_spare();
+    }
+
+    fn unacknowledged(&self) -> u64 {
+        self.channels
+            .iter()
+            .map(|(_, channel)| channel.unacked.len())
+            .sum()
+    }
+
+    /// Removes a consumer whose queue was deleted.
     pub(super) fn consumer_cancelled(&mut self, serial: u32, out: &mut SessionOutput) {
-        let Some(consumer) = self.remove_consumer(serial) else {
-            return;
-        };
-        match &mut self.waiting {
-            Some(Waiting::Metadata {
-                origin,
-                reply: Reply::QueueDeleteOk { cancelled, .. },
-            }) if origin.channel == consumer.channel => {
-                cancelled.push(consumer);
-            }
-            _ => self.notify_of_cancel(&consumer, out),
+        if let Some(consumer) = self.remove_consumer(serial) {
+            out.emit(consumer.cancelled(CancelReason::QueueDeleted));
         }
     }
 
-    /// Removes a consumer that hit its consumer timeout. The queue has already requeued the
-    /// messages.
-    ///
-    /// As in RabbitMQ, this sends `basic.cancel` if the client supports it. If not, or if the
-    /// messages came from `basic.get`, it closes the channel.
+    /// Removes a consumer that hit its consumer timeout. The queue has already requeued the messages. Serial 0 stands for
+    /// the messages from [`Self::get`].
     pub(super) fn consumer_timed_out(
         &mut self,
         shard: ShardId,
@@ -185,38 +151,13 @@ impl Session {
         let requeued = channel.map_or(0, |channel| {
             channel.unacked.mark_requeued(shard, queue, holder)
         });
-        self.resume_deliveries(key.channel, out);
-        match consumer {
-            Some(consumer) if self.capabilities.consumer_cancel_notify => {
-                self.notify_of_cancel(&consumer, out)
-            }
-            // The consumer, or the channel that issued the `basic.get`, is already gone. Don't
-            // close the channel: its number may have been reused.
-            None if key.serial != 0 || requeued == 0 => {}
-            _ if self.channel(key.channel).is_none() => {}
-            _ => {
-                let text = format!(
-                    "delivery acknowledgement on channel {} timed out. This timeout value can be configured, \
-                     see consumers doc guide to learn more",
-                    key.channel
-                );
-                self.close_channel(
-                    Origin::none(key.channel),
-                    ReplyCode::PreconditionFailed,
-                    &text,
-                    out,
-                );
-            }
-        }
-    }
-
-    pub(super) fn notify_of_cancel(&self, consumer: &Consumer, out: &mut SessionOutput) {
-        if self.capabilities.consumer_cancel_notify {
-            let cancel = basic::Cancel {
-                consumer_tag: &consumer.tag,
-                no_wait: true,
-            };
-            out.send(consumer.channel, &ToClient::BasicCancel(cancel));
+        out.send_deferred(key.channel);
+        // If the consumer or the channel that fetched the messages is already gone, report nothing: its number may have
+        // been reused.
+        if let Some(consumer) = consumer {
+            out.emit(consumer.cancelled(CancelReason::TimedOut));
+        } else if key.serial == 0 && requeued > 0 {
+            out.emit(ClientEvent::GetTimedOut(key.channel));
         }
     }
 
@@ -254,65 +195,6 @@ impl Session {
                 .retain(|deferred| deferred.serial != serial);
         }
         Some(consumer)
-    }
-}
-
-/// The session state needed to send one delivery.
-struct Sender<'a> {
-    consumer: &'a mut Consumer,
-    channel: &'a mut Channel,
-    frame_max: u32,
-    tracing: Option<&'a mut Tracing>,
-}
-
-impl Sender<'_> {
-    /// Sends a message. Returns true if that makes a credit grant due for the consumer.
-    #[inline(always)]
-    fn send(self, deferred: &DeferredDelivery, out: &mut SessionOutput) -> bool {
-        let Self {
-            consumer,
-            channel,
-            frame_max,
-            tracing,
-        } = self;
-        let delivery = &deferred.delivery;
-        let message = &delivery.message;
-        channel.paused.last_served = deferred.serial;
-        let held = HeldDelivery {
-            shard: deferred.shard,
-            queue: delivery.queue,
-            position: delivery.position,
-            holder: ReceivedBy::of(deferred.serial),
-        };
-        let method = basic::Deliver {
-            consumer_tag: &consumer.tag,
-            delivery_tag: channel.next_delivery_tag((!consumer.no_ack).then_some(held)),
-            redelivered: delivery.is_redelivered(),
-            exchange: message.exchange(),
-            routing_key: message.short_routing_key(),
-        };
-        let header = delivery.header();
-        let content = Content {
-            header_payload: &header,
-            body: message.body(),
-        };
-        out.count_delivery(method.redelivered, consumer.no_ack, &mut channel.counters);
-        if let Some((token, sequence)) = consumer.token.zip(delivery.sequence) {
-            send_identity(consumer.channel, token, sequence, out);
-        }
-        encode_deliver(
-            consumer.channel,
-            &method,
-            content,
-            frame_max,
-            &mut out.frames,
-        );
-        if let Some(tracing) = tracing {
-            let tag = (!consumer.no_ack).then_some(method.delivery_tag);
-            let view = MessageView::sent(message);
-            tracing.sent(consumer.channel, delivery.queue, view, tag, out);
-        }
-        consumer.sent(message.size())
     }
 }
 

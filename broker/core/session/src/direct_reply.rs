@@ -11,15 +11,13 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt::{self, Debug, Formatter};
 
-use bytes::Bytes;
-use warren_amqp::delivery::{Content, encode_deliver};
-use warren_amqp::{ReplyCode, ToClient, basic, queue};
+use warren_amqp::ReplyCode;
 use warren_model::command::Message;
 use warren_model::{ConnectionId, Exception};
 
-use super::consume::{check_unused, consumer_tag};
-use super::{Origin, Session, SessionContext, SessionOutput, base64url};
+use crate::consume::consumer_tag;
 use crate::shard_inputs::Parts;
+use crate::{Answer, Client, OutgoingMessage, SessionContext, SessionOutput, Subscribe, base64url};
 
 /// Name of the pseudo-queue.
 pub(super) const DIRECT_REPLY_TO: &str = "amq.rabbitmq.reply-to";
@@ -54,7 +52,7 @@ pub struct DirectReply {
 /// Consumer of the pseudo-queue.
 #[derive(Debug)]
 pub(super) struct ReplyConsumer {
-    tag: String,
+    tag: Arc<str>,
     pub(super) address: ReplyAddress,
 }
 
@@ -103,19 +101,17 @@ pub(super) fn is_reply_name(name: &str) -> bool {
         .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
-impl Session {
-    /// Handles `basic.consume` on the pseudo-queue.
+impl Client {
+    /// Adds a consumer of the pseudo-queue.
     pub(super) fn consume_replies(
         &mut self,
         context: &mut SessionContext<'_>,
-        origin: Origin,
-        consume: &basic::Consume<'_>,
+        consume: &Subscribe<'_>,
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
         let connection = self.id;
         let vhost = Arc::clone(&self.vhost);
-        let channel = self.open_channel(origin)?;
-        check_unused(channel, consume.consumer_tag)?;
+        let channel = self.checked_channel(consume.channel)?;
         if channel.replies.is_some() {
             return Err(Exception::channel(
                 ReplyCode::PreconditionFailed,
@@ -128,46 +124,42 @@ impl Session {
                 "reply consumer cannot acknowledge",
             ));
         }
-        let tag = consumer_tag(consume.consumer_tag, context);
+        let tag = consumer_tag(consume.tag, context);
         let address = ReplyAddress {
             connection,
-            channel: origin.channel,
+            channel: consume.channel,
             vhost,
             key: (context.random)(),
         };
         // Serial number 0 is free, because queue consumers start at 1.
-        channel.consumer_tags.insert(tag.clone(), 0);
+        channel.consumer_tags.insert(Arc::clone(&tag), 0);
         out.reply_addresses.push((address.clone(), true));
-        if !consume.no_wait {
-            out.send(
-                origin.channel,
-                &ToClient::BasicConsumeOk(basic::ConsumeOk { consumer_tag: &tag }),
-            );
-        }
-        channel.replies = Some(ReplyConsumer { tag, address });
+        channel.replies = Some(ReplyConsumer {
+            tag: Arc::clone(&tag),
+            address,
+        });
+        out.answer(Ok(Answer::Subscribed { tag, token: None }));
         Ok(())
     }
 
     /// Cancels the channel's direct reply consumer if it has this tag.
-    pub(super) fn cancel_replies(&mut self, origin: Origin, tag: &str, out: &mut SessionOutput) {
-        if let Some(channel) = self.channel(origin.channel)
-            && let Some(consumer) = channel.replies.take_if(|consumer| consumer.tag == tag)
+    pub(super) fn cancel_replies(&mut self, number: u16, tag: &str, out: &mut SessionOutput) {
+        if let Some(channel) = self.channel(number)
+            && let Some(consumer) = channel.replies.take_if(|consumer| *consumer.tag == *tag)
         {
             channel.consumer_tags.remove(tag);
             out.reply_addresses.push((consumer.address, false));
         }
     }
 
-    /// Handles `queue.declare` for the pseudo-queue or a reply address, without creating a queue.
+    /// Declares the pseudo-queue or a reply address, without creating a queue.
     /// RPC servers use this to check whether the requester is still there.
     pub(super) fn declare_replies(
         &self,
         context: &SessionContext<'_>,
-        origin: Origin,
-        declare: &queue::Declare<'_>,
+        name: &str,
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
-        let name = declare.queue;
         let exists = name == DIRECT_REPLY_TO
             || ReplyAddress::parse(name, &self.vhost)
                 .is_some_and(|at| (context.accepts_replies)(&at));
@@ -175,14 +167,11 @@ impl Session {
             let text = format!("no queue '{name}' in vhost '{}'", self.vhost);
             return Err(Exception::channel(ReplyCode::NotFound, text));
         }
-        if !declare.no_wait {
-            let ok = queue::DeclareOk {
-                queue: name,
-                message_count: 0,
-                consumer_count: 1,
-            };
-            out.send(origin.channel, &ToClient::QueueDeclareOk(ok));
-        }
+        out.answer(Ok(Answer::Queue {
+            name: name.into(),
+            ready: 0,
+            consumers: 1,
+        }));
         Ok(())
     }
 
@@ -202,42 +191,30 @@ impl Session {
             })
     }
 
-    /// Sends a direct reply to its consumer on this connection. A reply without a consumer is
-    /// dropped.
-    pub fn deliver_direct_reply(&mut self, reply: &DirectReply, out: &mut SessionOutput) {
+    /// Counts a direct reply as delivered and returns it, unless its consumer is gone.
+    pub(crate) fn deliver_direct_reply<'a>(
+        &'a mut self,
+        reply: &'a DirectReply,
+        out: &mut SessionOutput,
+    ) -> Option<OutgoingMessage<'a>> {
         let DirectReply { address, message } = reply;
-        let frame_max = self.frame_max;
-        let Some(channel) = self.channel(address.channel) else {
-            return;
-        };
-        let delivery_tag = channel.last_delivery_tag + 1;
-        let Some(consumer) = channel
-            .replies
-            .as_ref()
-            .filter(|consumer| consumer.address == *address)
-        else {
-            return;
-        };
-        let method = basic::Deliver {
-            consumer_tag: &consumer.tag,
-            delivery_tag,
-            redelivered: false,
-            exchange: message.exchange(),
-            routing_key: message.short_routing_key(),
-        };
-        let content = Content {
-            header_payload: message.header(),
-            body: message.body(),
-        };
+        let channel = self.channel(address.channel)?;
+        let consumer = channel.replies.as_ref()?;
+        if consumer.address != *address {
+            return None;
+        }
+        channel.last_delivery_tag += 1;
         out.count_delivery(false, true, &mut channel.counters);
-        encode_deliver(
-            address.channel,
-            &method,
-            content,
-            frame_max,
-            &mut out.frames,
-        );
-        channel.last_delivery_tag = delivery_tag;
+        Some(OutgoingMessage {
+            channel: address.channel,
+            consumer_tag: &consumer.tag,
+            delivery_tag: channel.last_delivery_tag,
+            redelivered: false,
+            delivery_count: 0,
+            offset: None,
+            resume: None,
+            message,
+        })
     }
 }
 
@@ -263,9 +240,8 @@ pub(super) fn send_replies<'k>(
             addresses.push(address);
         }
     }
-    if !addresses.is_empty()
-        && let Some(message) = message(parts)
-    {
+    if !addresses.is_empty() {
+        let message = parts.to_message();
         out.replies
             .extend(addresses.into_iter().map(|address| DirectReply {
                 address,
@@ -273,11 +249,4 @@ pub(super) fn send_replies<'k>(
             }));
     }
     out.replies.len() - before
-}
-
-/// Builds a message in the same encoding that queues use.
-fn message(parts: &Parts<'_>) -> Option<Message> {
-    let mut command = Vec::new();
-    parts.encode(core::iter::empty(), &mut command);
-    Message::from_publish(Bytes::from(command)).ok()
 }

@@ -93,7 +93,7 @@ pub const HANDSHAKE_MILLIS: u64 = 10_000;
 
 /// How long a connection may outlive its token while the broker validates the replacement. The
 /// session reads no frames in the meantime.
-pub(crate) const RENEWAL_GRACE_MILLIS: u64 = 30_000;
+pub const RENEWAL_GRACE_MILLIS: u64 = 30_000;
 
 /// Time allowed for a client to answer `connection.close`.
 pub const CLOSE_MILLIS: u64 = 5_000;

@@ -12,61 +12,79 @@ use warren_model::spare_capacity::SpareCapacity;
 /// most lookups need no search. Values are boxed, so that insertion and removal move 16 bytes per
 /// entry.
 #[derive(Debug)]
-pub(super) struct NumberMap<N, V> {
+pub struct NumberMap<N, V> {
     entries: Vec<(N, Box<V>)>,
     last: Cell<usize>,
 }
 
+impl<N: Copy + Ord, V> Default for NumberMap<N, V> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl<N: Copy + Ord, V> NumberMap<N, V> {
-    pub(super) const fn new() -> Self {
+    /// Creates an empty map.
+    pub const fn new() -> Self {
         Self {
             entries: Vec::new(),
             last: Cell::new(0),
         }
     }
 
-    pub(super) fn len(&self) -> usize {
+    /// Returns the number of entries.
+    pub fn len(&self) -> usize {
         self.entries.len()
     }
 
+    /// Returns true if there are no entries.
     #[inline]
-    pub(super) fn contains(&self, number: N) -> bool {
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Returns whether a value has this number.
+    #[inline]
+    pub fn contains(&self, number: N) -> bool {
         self.position(number).is_ok()
     }
 
+    /// Returns the value with this number.
     #[inline]
-    pub(super) fn get(&self, number: N) -> Option<&V> {
+    pub fn get(&self, number: N) -> Option<&V> {
         let at = self.position(number).ok()?;
         self.entries.get(at).map(|(_, value)| &**value)
     }
 
+    /// Returns the value with this number for changing it.
     #[inline]
-    pub(super) fn get_mut(&mut self, number: N) -> Option<&mut V> {
+    pub fn get_mut(&mut self, number: N) -> Option<&mut V> {
         let at = self.position(number).ok()?;
         self.entries.get_mut(at).map(|(_, value)| &mut **value)
     }
 
     /// Numbers and values, ascending.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (N, &V)> {
+    pub fn iter(&self) -> impl Iterator<Item = (N, &V)> {
         self.entries
             .iter()
             .map(|(number, value)| (*number, &**value))
     }
 
     /// Values by ascending number.
-    pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         self.entries.iter_mut().map(|(_, value)| &mut **value)
     }
 
     /// Inserts a value, or replaces the one with this number.
-    pub(super) fn insert(&mut self, number: N, value: V) {
+    pub fn insert(&mut self, number: N, value: V) {
         match self.position(number) {
             Ok(at) => *self.entries[at].1 = value,
             Err(at) => self.entries.insert(at, (number, Box::new(value))),
         }
     }
 
-    pub(super) fn remove(&mut self, number: N) -> Option<V> {
+    /// Removes and returns the value with this number.
+    pub fn remove(&mut self, number: N) -> Option<V> {
         let at = self.position(number).ok()?;
         let (_, value) = self.entries.remove(at);
         self.entries.release_spare();
@@ -74,7 +92,7 @@ impl<N: Copy + Ord, V> NumberMap<N, V> {
     }
 
     /// Removes the values that match `belongs`, in order.
-    pub(super) fn remove_where(&mut self, belongs: impl Fn(&V) -> bool) -> Vec<(N, V)> {
+    pub fn remove_where(&mut self, belongs: impl Fn(&V) -> bool) -> Vec<(N, V)> {
         let removed = self
             .entries
             .extract_if(.., |(_, value)| belongs(value))
@@ -84,7 +102,8 @@ impl<N: Copy + Ord, V> NumberMap<N, V> {
         removed
     }
 
-    pub(super) fn clear(&mut self) {
+    /// Removes all entries and frees their memory.
+    pub fn clear(&mut self) {
         self.entries = Vec::new();
     }
 

@@ -7,7 +7,7 @@ use warren_amqp::RabbitMqVersion;
 use crate::limits::{HEARTBEAT_SECS, MessageLimits};
 use crate::sasl::PasswordMechanisms;
 
-/// Settings for [`Session::new`](crate::Session::new). The defaults suit an ordinary client without TLS.
+/// Settings for [`Client::new`](crate::Client::new). The defaults suit an ordinary client without TLS.
 #[derive(Debug, Clone)]
 pub struct SessionOptions {
     /// The maximum sizes of a message.

@@ -1,11 +1,12 @@
 //! What a session asks its caller to do. The caller carries out the outputs in order.
 
+use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use warren_amqp::{ReplyCode, ToClient};
-use warren_model::{ConnectionId, Secret, ShardId};
+use warren_amqp::ReplyCode;
+use warren_model::{ConnectionId, Exception, Secret, ShardId};
 use warren_queue::{DeleteConditions, ShardInput};
 use warren_topology::{Identity, Outcome, Request};
 
@@ -15,6 +16,7 @@ use super::misrouted::Misrouted;
 use super::trace::TraceEvent;
 use crate::limits::{OUTPUT_BYTES, ROUTING_COST_OF_TURN};
 use crate::shard_inputs::ShardInputs;
+use crate::{Answer, ClientEvent};
 
 /// Credentials to check. The result goes to [`super::Session::handle_login_result`].
 #[derive(Debug, Clone)]
@@ -166,9 +168,19 @@ pub struct SessionOutput {
     /// Routing work so far, in binding comparisons. Once it reaches [`ROUTING_COST_OF_TURN`], the
     /// caller yields to other connections and resets it to 0.
     pub routing_cost: usize,
-    /// Events of traced messages, see [`super::Session::with_tracing`].
+    /// Events of traced messages, see [`super::Client::with_tracing`].
     pub traces: Vec<TraceEvent>,
     pub(super) shards: ShardInputs,
+    /// The session passes these to its protocol before each call returns. Those of a transaction wait for its commit.
+    pub(super) notifications: VecDeque<Notification>,
+}
+
+/// Work that a `Client` leaves for its protocol.
+#[derive(Debug)]
+pub(super) enum Notification {
+    Event(ClientEvent),
+    /// This channel may have room for its deferred deliveries.
+    SendDeferred(u16),
 }
 
 impl Counts {
@@ -238,7 +250,7 @@ impl Counts {
 impl SessionOutput {
     /// Appends the output that a transaction buffered until its commit.
     pub(super) fn absorb(&mut self, kept: Self) {
-        self.frames.extend_from_slice(&kept.frames);
+        self.notifications.extend(kept.notifications);
         self.counts.add(kept.counts);
         if self.misrouted.is_none() {
             self.misrouted = kept.misrouted;
@@ -276,8 +288,17 @@ impl SessionOutput {
         self.shards.reserve(bytes);
     }
 
-    pub(super) fn send(&mut self, channel: u16, method: &ToClient<'_>) {
-        method.encode(channel, &mut self.frames);
+    pub(super) fn emit(&mut self, event: ClientEvent) {
+        self.notifications.push_back(Notification::Event(event));
+    }
+
+    pub(super) fn answer(&mut self, answer: Result<Answer, Exception>) {
+        self.emit(ClientEvent::Answer(answer));
+    }
+
+    pub(super) fn send_deferred(&mut self, channel: u16) {
+        let notification = Notification::SendDeferred(channel);
+        self.notifications.push_back(notification);
     }
 
     pub(super) fn send_to_shard(&mut self, shard: ShardId, input: ShardInput) {

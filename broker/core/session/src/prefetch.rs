@@ -1,4 +1,4 @@
-//! Enforces the prefetch limits set by `basic.qos`.
+//! Enforces prefetch limits.
 //!
 //! Queues enforce per-consumer limits. The session enforces the channel-wide (`global`) limit by
 //! deferring excess deliveries until the client acknowledges earlier ones. Delivery credit bounds
@@ -11,20 +11,28 @@
 //! drops below its limit, and one at each periodic check that sees progress.
 
 use alloc::collections::{BTreeSet, VecDeque};
-use alloc::format;
 use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Unbounded};
 
-use warren_amqp::{ReplyCode, ToClient, basic};
 use warren_model::spare_capacity::SpareCapacity;
 use warren_model::{ConsumerKey, Exception, Instant, ShardId};
 use warren_queue::{Delivery, ShardInput};
 
 use super::channel::Channel;
-use super::consume::Reply;
+use super::client::Waiting;
+use super::consume::ShardRequest;
 use super::deliver::return_delivery;
-use super::{Origin, Session, SessionOutput, Waiting};
+use super::{Client, SessionOutput};
 use crate::limits::FULL_CHANNEL_MILLIS;
+
+/// What a prefetch limit applies to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PrefetchScope {
+    /// Each consumer that starts on the channel later.
+    Consumer,
+    /// All consumers of the channel together.
+    Channel,
+}
 
 /// Prefetch limits of a channel. 0 is unlimited.
 #[derive(Debug, Clone, Copy, Default)]
@@ -171,13 +179,13 @@ impl FullChannels {
         self.may_have_full = true;
     }
 
-    /// Returns when [`Session::check_full_channels`] next has work to do.
+    /// Returns when [`Client::check_full_channels`] next has work to do.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.may_have_full.then_some(self.next_check)
     }
 }
 
-impl Session {
+impl Client {
     /// Returns the total size of messages held back by channel-wide prefetch limits.
     pub fn deferred_bytes(&mut self) -> usize {
         if !self.full_channels.may_have_deferred {
@@ -187,6 +195,27 @@ impl Session {
         let bytes = channels.map(|(_, channel)| channel.deferred.bytes).sum();
         self.full_channels.may_have_deferred = bytes > 0;
         bytes
+    }
+
+    /// Takes a channel's oldest deferred delivery, unless the channel is at its prefetch limit.
+    pub(crate) fn next_deferred(&mut self, number: u16) -> Option<DeferredDelivery> {
+        let channel = self.channels.get_mut(number)?;
+        if channel.is_full() {
+            return None;
+        }
+        channel.deferred.pop_front()
+    }
+
+    /// Unpauses a channel's next consumer if its deferred deliveries have left room for more.
+    pub(crate) fn unpause_next(&mut self, number: u16, out: &mut SessionOutput) {
+        let Some(channel) = self.channels.get_mut(number) else {
+            return;
+        };
+        if channel.is_full() {
+            self.full_channels.note_full();
+        } else if let Some(serial) = channel.paused.pop_next() {
+            self.resume_consumer(serial, out);
+        }
     }
 
     /// Returns all deferred messages to their queues to free memory.
@@ -238,7 +267,7 @@ impl Session {
         // Skip a consumer that is still subscribing: its queue wouldn't acknowledge the pause.
         let subscribing = match &self.waiting {
             Some(Waiting::Shard {
-                reply: Reply::ConsumeOk { serial, .. },
+                request: ShardRequest::Subscribe { serial, .. },
                 ..
             }) => Some(*serial),
             _ => None,
@@ -279,7 +308,7 @@ impl Session {
         if let Some(channel) = self.channels.get_mut(key.channel) {
             channel.paused.serials.insert(key.serial);
             if !channel.is_full() {
-                self.resume_deliveries(key.channel, out);
+                out.send_deferred(key.channel);
             }
         }
     }
@@ -300,27 +329,24 @@ impl Session {
         out.send_to_shard(shard, resume);
     }
 
-    /// Handles `basic.qos`, which also restarts the consumer timeouts of the channel.
-    pub(super) fn basic_qos(
+    /// Limits the number of unacknowledged messages, where 0 means no limit. This also restarts the channel's consumer
+    /// timeouts.
+    ///
+    /// # Errors
+    /// The channel isn't open.
+    pub fn set_prefetch(
         &mut self,
-        origin: Origin,
-        qos: basic::Qos,
+        number: u16,
+        scope: PrefetchScope,
+        count: u16,
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
-        if qos.prefetch_size != 0 {
-            let text = format!("prefetch_size!=0 ({})", qos.prefetch_size);
-            return Err(Exception::connection(ReplyCode::NotImplemented, text));
+        let key = self.key_of(number);
+        let channel = self.checked_channel(number)?;
+        match scope {
+            PrefetchScope::Consumer => channel.prefetch.consumer = count,
+            PrefetchScope::Channel => channel.prefetch.channel = count,
         }
-        let key = self.key_of(origin.channel);
-        let channel = self.open_channel(origin)?;
-        // RabbitMQ 4.3 applies the global limit to each consumer. Clients of earlier versions
-        // expect one limit for the channel.
-        let limit = if qos.global {
-            &mut channel.prefetch.channel
-        } else {
-            &mut channel.prefetch.consumer
-        };
-        *limit = qos.prefetch_count;
         let prefetch = channel.prefetch;
         for (shard, queue) in channel.unacked.queues() {
             out.send_to_shard(
@@ -331,11 +357,10 @@ impl Session {
                 },
             );
         }
-        if qos.global {
-            self.update_consumers(origin.channel, prefetch, out);
+        if scope == PrefetchScope::Channel {
+            self.update_consumers(number, prefetch, out);
         }
-        out.send(origin.channel, &ToClient::BasicQosOk(basic::QosOk));
-        self.resume_deliveries(origin.channel, out);
+        out.send_deferred(number);
         Ok(())
     }
 

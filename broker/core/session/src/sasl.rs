@@ -41,7 +41,7 @@ impl PasswordMechanisms {
     }
 }
 
-/// Returns the mechanisms for `connection.start`.
+/// Returns the mechanisms to offer, separated by spaces.
 pub(super) fn mechanisms(is_certified: bool, passwords: PasswordMechanisms) -> &'static [u8] {
     match (passwords.plain, passwords.amqplain, is_certified) {
         (true, true, true) => b"PLAIN AMQPLAIN EXTERNAL",

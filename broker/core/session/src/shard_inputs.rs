@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use warren_model::command::{Attributes, PublishHead, SharedMessage, add_checksum};
+use warren_model::command::{Attributes, Message, PublishHead, SharedMessage, add_checksum};
 use warren_model::limits::PRIORITY_BYTES;
 use warren_model::{ChannelKey, QueueId, ShardId};
 use warren_queue::{BatchKind, PositionRange, PublishBatch, Receipt, Settlement, ShardInput};
@@ -121,6 +121,7 @@ impl<'a> Parts<'a> {
         body: &'a [u8],
         attributes: Attributes<'a>,
     ) -> Self {
+        debug_assert!(exchange.len() <= u8::MAX.into() && routing_key.len() <= u16::MAX.into());
         let head = PublishHead {
             // The casts are lossless: names come from short strings or stored messages, and the
             // header and body are bounded by frame-max and the maximum message size.
@@ -156,6 +157,13 @@ impl<'a> Parts<'a> {
         out.extend_from_slice(self.routing_key);
         out.extend_from_slice(self.header);
         out.extend_from_slice(self.body);
+    }
+
+    /// Copies the parts into a message that doesn't go to a queue.
+    pub(crate) fn to_message(&self) -> Message {
+        let mut command = Vec::with_capacity(self.len() + COMMAND_OVERHEAD);
+        self.encode(core::iter::empty(), &mut command);
+        Message::from_publish(Bytes::from(command)).expect("the command was just encoded")
     }
 }
 

@@ -6,8 +6,9 @@ use alloc::vec::Vec;
 
 use warren_model::{ConsumerKey, QueueId, ShardId};
 
-use super::channel::Channel;
-use super::{Confirms, Session, State};
+use crate::channel::Channel;
+use crate::confirm::Confirms;
+use crate::{Client, Phase};
 
 /// Counters of a channel. Their names follow RabbitMQ's `message_stats`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -173,7 +174,7 @@ pub struct ExchangeCounts {
     pub published_out: u64,
 }
 
-impl Session {
+impl Client {
     /// Returns the current statistics of the connection.
     pub fn statistics(&self) -> SessionStatistics {
         let consumers = self
@@ -186,20 +187,16 @@ impl Session {
                 queue: consumer.queue,
                 arguments: Arc::clone(&consumer.arguments),
             });
-        let unacked = self
-            .channels
-            .iter()
-            .map(|(_, channel)| channel.unacked.memory_bytes() as u64);
         SessionStatistics {
-            memory_bytes: self.input_bytes() + unacked.sum::<u64>(),
+            memory_bytes: self.input_bytes() + self.unacked_memory_bytes(),
             user: self.user().to_string(),
             vhost: Arc::clone(&self.vhost),
             mechanism: self.mechanism.clone(),
             client_properties: Arc::clone(&self.client_properties),
             state: self.connection_state(),
-            frame_max: self.negotiated_frame_max,
-            channel_max: self.channel_max,
-            heartbeat_secs: self.heartbeat.interval_secs(),
+            frame_max: self.tuning.frame_max,
+            channel_max: self.tuning.channel_max,
+            heartbeat_secs: self.tuning.heartbeat_secs.into(),
             channels: self
                 .channels
                 .iter()
@@ -215,13 +212,13 @@ impl Session {
     }
 
     fn connection_state(&self) -> ConnectionState {
-        match self.state {
-            State::Opening(_) => ConnectionState::Starting,
-            State::Closing | State::Closed | State::Left => ConnectionState::Closing,
-            State::Running if self.is_blocked() => ConnectionState::Blocked,
-            State::Running if self.alarm.is_on() => ConnectionState::Blocking,
-            State::Running if self.has_too_many_unconfirmed() => ConnectionState::Flow,
-            State::Running => ConnectionState::Running,
+        match self.phase {
+            Phase::Opening => ConnectionState::Starting,
+            Phase::Closing | Phase::Closed | Phase::Left => ConnectionState::Closing,
+            Phase::Open if self.is_blocked() => ConnectionState::Blocked,
+            Phase::Open if self.alarm.is_on() => ConnectionState::Blocking,
+            Phase::Open if self.has_too_many_unconfirmed() => ConnectionState::Flow,
+            Phase::Open => ConnectionState::Running,
         }
     }
 }

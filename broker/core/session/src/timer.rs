@@ -2,9 +2,10 @@
 
 use warren_model::Instant;
 
-use super::close::Departure;
-use super::{Notice, Session, SessionOutput, State, Waiting};
+use crate::client::Waiting;
+use crate::close::Departure;
 use crate::limits::CLOSE_MILLIS;
+use crate::{Client, ClientEvent, Notice, Phase, SessionOutput};
 
 /// The negotiated heartbeat interval, and when the next heartbeat is due.
 #[derive(Debug)]
@@ -22,10 +23,6 @@ impl Heartbeat {
         }
     }
 
-    pub(super) fn interval_secs(&self) -> u64 {
-        self.interval_millis / 1_000
-    }
-
     pub(super) fn is_on(&self) -> bool {
         self.interval_millis > 0
     }
@@ -41,13 +38,13 @@ impl Heartbeat {
     }
 }
 
-impl Session {
-    /// Returns when [`Self::tick`] should next be called.
+impl Client {
+    /// Returns when [`Session::tick`](crate::Session::tick) should next be called.
     pub fn next_deadline(&self) -> Option<Instant> {
         let beats = self.is_open() && self.heartbeat.is_on();
-        match self.state {
-            State::Closed | State::Left => None,
-            State::Running => {
+        match self.phase {
+            Phase::Closed | Phase::Left => None,
+            Phase::Open => {
                 let beat = beats.then(|| self.deadline.min(self.heartbeat.next_send));
                 let deletions = match &self.waiting {
                     Some(Waiting::Deletions(it)) => Some(it.deadline.unwrap_or(Instant(0))),
@@ -57,7 +54,14 @@ impl Session {
                 let deadlines = [beat, deletions, self.expiry_deadline(), check];
                 deadlines.into_iter().flatten().min()
             }
-            State::Opening(_) | State::Closing => Some(self.deadline),
+            Phase::Opening | Phase::Closing => Some(self.deadline),
+        }
+    }
+
+    /// Records that the client is alive.
+    pub(crate) fn record_input(&mut self, now: Instant) {
+        if self.is_open() && self.heartbeat.is_on() {
+            self.deadline = self.heartbeat.timeout_after(now);
         }
     }
 
@@ -72,17 +76,16 @@ impl Session {
     }
 
     /// Sends heartbeats and handles deadlines that have passed.
-    pub fn tick(&mut self, now: Instant, out: &mut SessionOutput) {
+    pub(crate) fn tick(&mut self, now: Instant, out: &mut SessionOutput) {
         if let Some(Waiting::Deletions(deletions)) = &mut self.waiting {
             let end = now.after_millis(CLOSE_MILLIS);
             if now >= *deletions.deadline.get_or_insert(end) {
                 return self.skip_deletions(out);
             }
         }
-        if matches!(self.state, State::Closing) && self.deadline == Instant(0) {
+        if matches!(self.phase, Phase::Closing) && self.deadline == Instant(0) {
             self.deadline = now.after_millis(CLOSE_MILLIS);
         }
-        self.close_if_expired(now, out);
         self.check_full_channels(now, out);
         if self.next_deadline().is_none_or(|deadline| now < deadline) {
             return;
@@ -92,18 +95,18 @@ impl Session {
             self.deadline = now.after_millis(self.heartbeat.interval_millis);
         } else if now >= self.deadline {
             // The client is unresponsive, so don't bother sending a close frame.
-            out.notices.push(Notice::from(match self.state {
-                State::Opening(_) => "the client did not finish its handshake in time",
-                State::Running => "no data from the client for three heartbeat intervals",
-                State::Closing | State::Closed | State::Left => {
+            out.notices.push(Notice::from(match self.phase {
+                Phase::Opening => "the client did not finish its handshake in time",
+                Phase::Open => "no data from the client for three heartbeat intervals",
+                Phase::Closing | Phase::Closed | Phase::Left => {
                     "the client did not answer connection.close"
                 }
             }));
             self.waiting = None;
             self.leave_queues(Departure::Failed, out);
-            self.state = State::Closed;
+            self.phase = Phase::Closed;
         } else {
-            out.frames.extend_from_slice(&warren_amqp::frame::HEARTBEAT);
+            out.emit(ClientEvent::Heartbeat);
             self.heartbeat.schedule(now);
         }
     }

@@ -1,12 +1,12 @@
-//! Channel transactions (the `tx` class).
+//! Channel transactions.
 //!
-//! Messages are routed at `basic.publish`. `tx.commit` then has two steps: it sends the messages to
+//! Messages are routed when they are published. A commit then has two steps: it sends the messages to
 //! their queues, and applies the acknowledgements and rejections only once all those messages are
 //! durable. A failover between the steps, or a refused publish, therefore redelivers a worker's
 //! input instead of losing its result.
 //!
 //! As in RabbitMQ, the first step is not atomic across queues, and acknowledgements may reach the
-//! message log after `tx.commit-ok`.
+//! message log after the commit has been answered.
 //!
 //! If a target queue has been replaced by another with the same name since the publish, the commit
 //! fails with no effect.
@@ -16,7 +16,7 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::sync::Arc;
 
-use warren_amqp::{ReplyCode, ToClient, tx};
+use warren_amqp::ReplyCode;
 use warren_model::{Exception, QueueId};
 use warren_queue::Receipt;
 use warren_topology::{Routes, Topology};
@@ -24,7 +24,8 @@ use warren_topology::{Routes, Topology};
 use super::confirm::Confirms;
 use super::properties::CheckedProperties;
 use super::publish::{PublishContext, PublishedMessage};
-use super::{Origin, Session, SessionContext, SessionOutput, SpaceAnswer, SpaceRequest, Waiting};
+use super::{Answer, Client, SessionContext, SessionOutput, SpaceAnswer, SpaceRequest};
+use crate::client::Waiting;
 use crate::limits::TRANSACTION_BYTES;
 use crate::shard_inputs::{bytes_per_queue, is_shared};
 
@@ -163,14 +164,14 @@ impl Transaction {
     }
 }
 
-impl Session {
-    pub(super) fn tx_select(
-        &mut self,
-        origin: Origin,
-        out: &mut SessionOutput,
-    ) -> Result<(), Exception> {
+impl Client {
+    /// Makes the channel's later publishes and settlements wait for [`Self::commit`].
+    ///
+    /// # Errors
+    /// 406 if the channel has confirms.
+    pub fn enable_transactions(&mut self, number: u16) -> Result<(), Exception> {
         let generation = self.confirm_generation;
-        let channel = self.open_channel(origin)?;
+        let channel = self.checked_channel(number)?;
         if channel.confirms.is_some() {
             let text = "cannot switch from confirm to tx mode";
             return Err(Exception::channel(ReplyCode::PreconditionFailed, text));
@@ -179,21 +180,24 @@ impl Session {
             channel.transaction = Some(Box::new(Transaction::new(Confirms::new(generation))));
             self.confirm_generation = generation.wrapping_add(1);
         }
-        out.send(origin.channel, &ToClient::TxSelectOk(tx::SelectOk));
         Ok(())
     }
 
-    /// Handles `tx.commit` by sending the buffered publishes to their shards. Reading pauses until
-    /// they have all responded and [`Self::finish_commit`] has run. The commit fails with no effect
-    /// if the publishes exceed the virtual host's storage quota.
-    pub(super) fn tx_commit(
+    /// Requests a commit, which sends the buffered publishes to their shards. The answer is [`Answer::Done`] once they
+    /// are durable, or 406 if a queue has refused one. If the storage quota has to be measured first, this only
+    /// blocks the connection, and the protocol makes the request again when it is passed the same frame.
+    ///
+    /// # Errors
+    /// 406, with no effect, if the channel isn't transactional, a queue has been replaced, or the publishes exceed the
+    /// virtual host's storage quota.
+    pub fn commit(
         &mut self,
         context: &mut SessionContext<'_>,
-        origin: Origin,
+        number: u16,
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
         let vhost = Arc::clone(&self.vhost);
-        let transaction = self.transaction(origin)?;
+        let transaction = self.transaction(number)?;
         transaction.check_queues(&vhost, context.topology)?;
         let bytes = transaction.needed_space;
         let answer = if bytes == 0 {
@@ -208,7 +212,7 @@ impl Session {
         match answer {
             SpaceAnswer::Granted => {
                 self.notify_unblocked(out);
-                self.commit(origin, out)
+                self.send_publishes(number, out)
             }
             SpaceAnswer::Wait => {
                 self.wait_for_space(0, out);
@@ -225,15 +229,15 @@ impl Session {
         }
     }
 
-    fn commit(&mut self, origin: Origin, out: &mut SessionOutput) -> Result<(), Exception> {
-        let transaction = self.transaction(origin)?;
+    fn send_publishes(&mut self, number: u16, out: &mut SessionOutput) -> Result<(), Exception> {
+        let transaction = self.transaction(number)?;
         transaction.queues.clear();
         transaction.needed_space = 0;
         let bytes = core::mem::take(&mut transaction.bytes);
         out.absorb(core::mem::take(&mut transaction.output));
         self.uncommitted_bytes -= bytes;
-        self.waiting = Some(Waiting::Commit { origin });
-        self.confirms_due(origin.channel);
+        self.waiting = Some(Waiting::Commit { channel: number });
+        self.confirms_due(number);
         Ok(())
     }
 
@@ -251,22 +255,21 @@ impl Session {
         let acknowledged = channel.unacked.commit(holder, out);
         channel.counters.acknowledged += acknowledged;
         out.counts.acknowledged += acknowledged;
-        self.resume_deliveries(number, out);
+        out.send_deferred(number);
     }
 
-    pub(super) fn tx_rollback(
-        &mut self,
-        origin: Origin,
-        out: &mut SessionOutput,
-    ) -> Result<(), Exception> {
-        self.transaction(origin)?;
-        self.roll_back(origin.channel);
-        out.send(origin.channel, &ToClient::TxRollbackOk(tx::RollbackOk));
+    /// Discards the channel's uncommitted publishes and settlements.
+    ///
+    /// # Errors
+    /// 406 if the channel isn't transactional.
+    pub fn roll_back(&mut self, number: u16) -> Result<(), Exception> {
+        self.transaction(number)?;
+        self.discard_transaction(number);
         Ok(())
     }
 
-    fn transaction(&mut self, origin: Origin) -> Result<&mut Transaction, Exception> {
-        let transaction = self.open_channel(origin)?.transaction.as_deref_mut();
+    fn transaction(&mut self, number: u16) -> Result<&mut Transaction, Exception> {
+        let transaction = self.checked_channel(number)?.transaction.as_deref_mut();
         transaction.ok_or_else(|| {
             Exception::channel(
                 ReplyCode::PreconditionFailed,
@@ -276,7 +279,7 @@ impl Session {
     }
 
     /// Rolls back the transaction of a channel, if it has one.
-    pub(super) fn roll_back(&mut self, number: u16) {
+    pub(super) fn discard_transaction(&mut self, number: u16) {
         if let Some(channel) = self.channels.get_mut(number)
             && let Some(transaction) = &mut channel.transaction
         {
@@ -286,12 +289,9 @@ impl Session {
         }
     }
 
-    /// Once all shards have answered the publishes, applies the settlements and sends `tx.commit-ok`.
+    /// Once all shards have answered the publishes, applies the settlements and answers the commit.
     pub(super) fn finish_commit(&mut self, number: u16, out: &mut SessionOutput) {
-        let Some(Waiting::Commit { origin }) = self.waiting else {
-            return;
-        };
-        if origin.channel != number {
+        if !matches!(self.waiting, Some(Waiting::Commit { channel }) if channel == number) {
             return;
         }
         let Some(channel) = self.channels.get_mut(number) else {
@@ -311,9 +311,9 @@ impl Session {
             // Closing the channel rolls back the settlements, and requeues their messages.
             let exception =
                 Exception::channel(ReplyCode::PreconditionFailed, "partial tx completion");
-            return self.fail(origin, exception, out);
+            return out.answer(Err(exception));
         }
         self.commit_settlements(number, out);
-        out.send(number, &ToClient::TxCommitOk(tx::CommitOk));
+        out.answer(Ok(Answer::Done));
     }
 }

@@ -139,7 +139,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use tokio::time::{advance, pause};
-    use warren_session::Session;
+    use warren_session::Client;
 
     use super::*;
     use crate::connections::ConnectionInbox;
@@ -163,7 +163,7 @@ mod tests {
                     continue;
                 };
                 count.fetch_add(1, Ordering::Relaxed);
-                let statistics = Session::new(
+                let statistics = Client::new(
                     ConnectionId(1),
                     warren_model::Instant(0),
                     warren_session::SessionOptions::default(),
@@ -227,7 +227,7 @@ mod tests {
                     continue;
                 };
                 let _ = reply.send(
-                    Session::new(
+                    Client::new(
                         id,
                         warren_model::Instant(0),
                         warren_session::SessionOptions::default(),
@@ -264,7 +264,7 @@ mod tests {
                         continue;
                     };
                     let _ = reply.send(
-                        Session::new(
+                        Client::new(
                             id,
                             warren_model::Instant(0),
                             warren_session::SessionOptions::default(),

@@ -13,7 +13,7 @@ use warren_engine::overload::publish_volume::PublishVolume;
 use warren_engine::overload::vhost_quotas::VhostQuota;
 use warren_model::Exception;
 use warren_platform::limits::READ_BYTES;
-use warren_session::{ConnectionCounter, Counts, Session, SpaceAnswer, SpaceRequest};
+use warren_session::{Client, ConnectionCounter, Counts, SpaceAnswer, SpaceRequest};
 use warren_telemetry::metrics::Traffic;
 use warren_topology::{Identity, OpenConnections, SubscriberCopies};
 
@@ -71,11 +71,11 @@ impl ConnectionAccounting {
     }
 
     /// Adds the publishes in `counts` to those of the user and of the virtual host.
-    pub(super) fn record_publishes(&mut self, counts: &Counts, session: &Session) {
+    pub(super) fn record_publishes(&mut self, counts: &Counts, client: &Client) {
         if let Some(volume) = &self.publish_volume {
             volume.add(counts, Instant::now());
         }
-        self.space.record(self.quota.as_deref(), counts, session);
+        self.space.record(self.quota.as_deref(), counts, client);
     }
 
     /// Returns whether the user is a low-volume publisher.
@@ -147,15 +147,15 @@ impl ConnectionAccounting {
         }
     }
 
-    /// Records the channels, consumers and publishing channels of `session`.
-    pub(super) fn record_objects(&mut self, session: &Session) {
+    /// Records the channels, consumers and publishing channels of `client`.
+    pub(super) fn record_objects(&mut self, client: &Client) {
         self.update_gauges(
-            session.channel_count(),
-            session.consumer_count(),
-            session.publisher_count(),
+            client.channel_count(),
+            client.consumer_count(),
+            client.publisher_count(),
         );
         if let Some(memory) = &mut self.memory {
-            memory.record_objects(session, self.tls_bytes);
+            memory.record_objects(client, self.tls_bytes);
         }
     }
 

@@ -8,7 +8,6 @@
 
 use tokio::time::Instant;
 use tracing::debug;
-use warren_amqp::frame::HEARTBEAT;
 use warren_net::client_stream::ClientStream;
 use warren_net::limits::PROBE_INTERVAL;
 
@@ -37,7 +36,7 @@ impl<S: ClientStream> Connection<S> {
         let is_due = self
             .probed_at
             .is_none_or(|at| at.elapsed() >= PROBE_INTERVAL);
-        if !is_due || !self.session.is_blocked() {
+        if !is_due || !self.session.client.is_blocked() {
             return false;
         }
         if self.probed_at.is_none() {
@@ -47,7 +46,7 @@ impl<S: ClientStream> Connection<S> {
         // Clients ignore heartbeats they didn't negotiate, but some log them, so send one only if a
         // FIN could be stuck.
         if self.unsent() == 0 && self.socket.stream().unread_bytes() >= PROBED_UNREAD_BYTES {
-            self.output.frames.extend_from_slice(&HEARTBEAT);
+            self.session.send_heartbeat(&mut self.output);
         }
         false
     }
@@ -62,7 +61,7 @@ impl<S: ClientStream> Connection<S> {
     fn set_keepalive(&self, is_on: bool) {
         // No send timeout for consumers: a worker may not read its prefetched messages during a
         // long job.
-        let limits_sending = self.session.consumer_count() == 0;
+        let limits_sending = self.session.client.consumer_count() == 0;
         if let Err(error) = self.socket.stream().set_keepalive(is_on, limits_sending) {
             debug!(%error, "cannot set TCP keepalive on the socket");
         }

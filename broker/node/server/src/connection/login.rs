@@ -8,45 +8,36 @@ use warren_auth::{Authenticated, Credentials, LoginError, ReviewError, Revocable
 use warren_engine::connections::ConnectionCommand;
 use warren_net::client_id::{ClientId, PodUid};
 use warren_net::client_stream::ClientStream;
-use warren_session::{AuthenticatedUser, LoginRequest};
+use warren_session::{AuthenticatedUser, LoginRequest, LoginResult};
 use warren_telemetry::metrics::LoginProtocol;
 
 use super::Connection;
 
 impl<S: ClientStream> Connection<S> {
-    fn handle_login_result(&mut self, authenticated: Option<Authenticated>) {
-        if authenticated.is_some() {
-            self.user = None;
-        }
-        self.watch = authenticated
-            .as_ref()
-            .and_then(|login| Some(self.watch(login.revocable.clone()?)));
-        if let Some(pod) = authenticated.as_ref().and_then(|login| login.pod.clone()) {
-            self.join_pod(pod);
-        }
-        let login = authenticated.map(
-            |Authenticated {
-                 identity, expires, ..
-             }| AuthenticatedUser {
-                identity,
-                expires: expires.map(|expires| self.server.machine_time(expires)),
-            },
-        );
-        self.session
-            .handle_login_result(login, &self.server.topology.load(), &mut self.output);
-    }
-
     /// Passes the result of an authentication to the session.
     pub(super) fn finish_login(&mut self, result: Result<Authenticated, LoginError>) {
         self.login = None;
-        match result {
-            Err(LoginError::Review(ReviewError::Unavailable(_))) if !self.session.is_open() => {
-                let reason = "the broker cannot verify the token with the Kubernetes API server; see the broker's logs for \
-                    the reason";
-                self.session
-                    .handle_unchecked_login(reason, &mut self.output);
-            }
-            result => self.handle_login_result(result.ok()),
+        self.watch = None;
+        let result = match result {
+            Ok(authenticated) => LoginResult::Accepted(self.accept(authenticated)),
+            Err(LoginError::Review(ReviewError::Unavailable(_))) => LoginResult::Unavailable(
+                "the broker cannot verify the token with the Kubernetes API server; see the broker's logs for the reason",
+            ),
+            Err(_) => LoginResult::Refused,
+        };
+        self.session
+            .handle_login_result(result, &self.server.topology.load(), &mut self.output);
+    }
+
+    fn accept(&mut self, login: Authenticated) -> AuthenticatedUser {
+        self.user = None;
+        self.watch = login.revocable.map(|token| self.watch(token));
+        if let Some(pod) = login.pod {
+            self.join_pod(pod);
+        }
+        AuthenticatedUser {
+            identity: login.identity,
+            expires: login.expires.map(|at| self.server.machine_time(at)),
         }
     }
 
@@ -87,7 +78,7 @@ impl<S: ClientStream> Connection<S> {
         }
         let server = self.server.clone();
         let peer = self.facts.peer.ip();
-        let renews = self.session.is_open();
+        let renews = self.session.client.is_open();
         let check = async move {
             match renews {
                 true => server.authentication.renew(&credentials, peer).await,

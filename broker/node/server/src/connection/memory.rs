@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use warren_budget::{Account, Budget, Charge, Class, Owner, SMALL_OWNER_BYTES, Usage};
-use warren_session::Session;
+use warren_session::Client;
 
 /// Estimated memory of an idle connection.
 const CONNECTION_BYTES: u64 = 10 << 10;
@@ -87,14 +87,14 @@ impl ConnectionMemory {
         ))
     }
 
-    /// Adjusts the charge to the channels, consumers and tables that `session` now has.
-    pub(super) fn record_objects(&mut self, session: &Session, tls_bytes: u64) {
+    /// Adjusts the charge to the channels, consumers and tables that `client` now has.
+    pub(super) fn record_objects(&mut self, client: &Client, tls_bytes: u64) {
         self.objects.set(
             CONNECTION_BYTES
                 + tls_bytes
-                + session.channel_count() as u64 * CHANNEL_BYTES
-                + session.consumer_count() as u64 * CONSUMER_BYTES
-                + session.client_table_bytes() as u64 * TABLE_COPIES,
+                + client.channel_count() as u64 * CHANNEL_BYTES
+                + client.consumer_count() as u64 * CONSUMER_BYTES
+                + client.client_table_bytes() as u64 * TABLE_COPIES,
         );
     }
 }

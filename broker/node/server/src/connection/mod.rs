@@ -27,6 +27,7 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, error, info, warn};
 use warren_amqp::ReplyCode;
+use warren_amqp091::Amqp091;
 use warren_auth::{Authenticated, LoginError};
 use warren_engine::connections::info::ConnectionInfo;
 use warren_engine::connections::{
@@ -48,7 +49,8 @@ use warren_queue::ShardInput;
 use warren_resources::alarms::AlarmSet;
 use warren_resources::clock::lease::Lease;
 use warren_session::{
-    MetadataRequest, PasswordMechanisms, Session, SessionContext, SessionOptions, SessionOutput,
+    Client, MetadataRequest, PasswordMechanisms, Phase, Session, SessionContext, SessionOptions,
+    SessionOutput,
 };
 use warren_telemetry::traces::Tracer;
 use warren_topology::{Action, Identity, Request};
@@ -113,7 +115,7 @@ struct Connection<S> {
     socket: Socket<S>,
     facts: Arc<ConnectionInfo>,
     server: Arc<AmqpServer>,
-    session: Session,
+    session: Session<Amqp091>,
     mailbox: ConnectionInbox,
     answer: Option<oneshot::Receiver<MetadataResult>>,
     login: Option<BoxFuture<'static, Result<Authenticated, LoginError>>>,
@@ -214,11 +216,12 @@ impl<S: ClientStream> Connection<S> {
             is_internal: facts.inside.is_some(),
             is_mover: facts.is_mover,
         };
+        let client = Client::new(facts.id, handshake.accepted, options)
+            .with_tracing(server.traces.as_ref().map(|traces| traces.one_in));
         Self {
             alarms,
             publishes: false,
-            session: Session::new(facts.id, handshake.accepted, options)
-                .with_tracing(server.traces.as_ref().map(|traces| traces.one_in)),
+            session: Amqp091::session(client),
             accounting: ConnectionAccounting::new(
                 handshake,
                 Arc::clone(&facts),
@@ -262,7 +265,7 @@ impl<S: ClientStream> Connection<S> {
     }
 
     async fn run(mut self) {
-        while !(self.session.is_closed() && self.unsent() == 0) {
+        while !(self.session.client.is_closed() && self.unsent() == 0) {
             let wake = self.wait().await;
             // Skip the large buffer while output is paged out, since a single heartbeat would pin
             // it.
@@ -339,7 +342,7 @@ impl<S: ClientStream> Connection<S> {
 
     fn return_delivery_credit(&mut self) {
         if self.unsent() == 0 {
-            self.session.handle_flush(&mut self.output);
+            self.session.client.handle_flush(&mut self.output);
         }
     }
 
@@ -392,7 +395,7 @@ impl<S: ClientStream> Connection<S> {
         let now = self.server.now();
         if self.deadline().is_some_and(|at| at.elapsed() > STALL) {
             // The client, or the follower that forwards it, may have stalled together with this node.
-            self.session.extend_deadline(now);
+            self.session.client.extend_deadline(now);
             if self.socket.deadline().is_some() {
                 self.socket.restart_deadline();
             }
@@ -411,9 +414,9 @@ impl<S: ClientStream> Connection<S> {
                 return false;
             }
             // We aren't reading, so the client's heartbeats are stuck in the socket.
-            self.session.extend_deadline(now);
+            self.session.client.extend_deadline(now);
         }
-        if self.session.is_blocked() {
+        if self.session.client.is_blocked() {
             self.apply_alarms();
         }
         let Self {
@@ -613,7 +616,7 @@ impl<S: ClientStream> Connection<S> {
     /// Returns the earliest of the session's and socket's deadlines, the end of a pause, and the
     /// next liveness check.
     fn deadline(&self) -> Option<Instant> {
-        let session = self.session.next_deadline().map(|at| {
+        let session = self.session.client.next_deadline().map(|at| {
             let origin = Instant::from_std(self.server.started);
             origin + Duration::from_millis(at.0)
         });
@@ -634,9 +637,9 @@ impl<S: ClientStream> Connection<S> {
     /// Passes the leftover input and the `len` bytes just read to the session.
     fn read(&mut self, len: usize) {
         // The confirm latency is measured for one publish at a time.
-        if !self.session.is_watching_confirm() {
+        if !self.session.client.is_watching_confirm() {
             self.watched_at = Instant::now();
-            self.session.watch_confirm();
+            self.session.client.watch_confirm();
         }
         let Self {
             server,
@@ -653,7 +656,7 @@ impl<S: ClientStream> Connection<S> {
             partial.extend_from_slice(&bytes[taken..]);
         });
         self.taken = 0;
-        self.held = !self.session.is_reading() || self.output.is_full();
+        self.held = !self.session.client.is_reading() || self.output.is_full();
         self.record_held();
     }
 
@@ -677,7 +680,7 @@ impl<S: ClientStream> Connection<S> {
             ..
         } = self;
         self.taken += receive(server, accounting, session, &partial[self.taken..], output);
-        self.held = !self.session.is_reading() || self.output.is_full();
+        self.held = !self.session.client.is_reading() || self.output.is_full();
     }
 
     /// Frees empty buffers and shrinks large ones.
@@ -728,7 +731,7 @@ impl<S: ClientStream> Connection<S> {
                         // one is sent.
                         self.record_unsent();
                         self.accounting
-                            .record_deferred(self.session.deferred_bytes());
+                            .record_deferred(self.session.client.deferred_bytes());
                     }
                 }
                 ConnectionMessage::Reply(reply, _charge) => {
@@ -756,7 +759,9 @@ impl<S: ClientStream> Connection<S> {
     fn run_command(&mut self, command: ConnectionCommand) -> bool {
         match command {
             ConnectionCommand::FreeUnread(unread) => self.unread = Some(unread),
-            ConnectionCommand::ReturnDeferred => self.session.return_deferred(&mut self.output),
+            ConnectionCommand::ReturnDeferred => {
+                self.session.client.return_deferred(&mut self.output)
+            }
             ConnectionCommand::Abandon => {
                 info!("closing the connection: the follower that forwards it is not responding");
                 return false;
@@ -798,14 +803,14 @@ impl<S: ClientStream> Connection<S> {
         } else {
             self.partial.len() as u64
         };
-        self.session.input_bytes() + partial + self.unacked.bytes()
+        self.session.client.input_bytes() + partial + self.unacked.bytes()
     }
 
     /// Releases the connection's resources. The task does not wait for the answer to its last
     /// request.
     async fn end(mut self) {
         self.count_exchanges();
-        let client_closes = self.session.has_client_left();
+        let client_closes = self.session.client.phase() == Phase::Left;
         self.session.disconnect(&mut self.output);
         self.trace();
         self.send_shard_inputs().await;
@@ -827,7 +832,7 @@ impl<S: ClientStream> Connection<S> {
 fn receive(
     server: &AmqpServer,
     accounting: &mut ConnectionAccounting,
-    session: &mut Session,
+    session: &mut Session<Amqp091>,
     bytes: &[u8],
     output: &mut SessionOutput,
 ) -> usize {

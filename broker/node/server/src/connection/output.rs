@@ -10,7 +10,7 @@ use warren_budget::Class;
 use warren_engine::mailbox::inbox::ShardMessage;
 use warren_net::client_stream::ClientStream;
 use warren_platform::limits::{CLOSE_TIMEOUT, SEND_TIMEOUT};
-use warren_session::{Misrouted, Notice, Session};
+use warren_session::{Client, Misrouted, Notice, Phase};
 use warren_telemetry::audit_log::{self, Object};
 
 use super::publisher_pause::LaggingQueue;
@@ -77,11 +77,11 @@ impl<S: ClientStream> Connection<S> {
     pub(super) fn resume_reading(&mut self) {
         loop {
             self.session.send_confirms(&mut self.output);
-            if self.session.take_watched_confirm() {
+            if self.session.client.take_watched_confirm() {
                 self.server.metrics.confirmed(self.watched_at.elapsed());
             }
             if !self.held
-                || !self.session.is_reading()
+                || !self.session.client.is_reading()
                 || self.output.is_full()
                 || self.active_pause().is_some()
             {
@@ -104,7 +104,7 @@ impl<S: ClientStream> Connection<S> {
         } = self;
         // Don't pause a connection that consumes, since that would also hold up its
         // acknowledgements.
-        let may_wait = session.consumer_count() == 0;
+        let may_wait = session.client.consumer_count() == 0;
         // Also charge any input that the session hasn't got to, since it is held up as well.
         let bytes = match output.publish_bytes() {
             0 => 0,
@@ -141,10 +141,11 @@ impl<S: ClientStream> Connection<S> {
     pub(super) fn count(&mut self) {
         let counts = std::mem::take(&mut self.output.counts);
         self.publishes |= counts.received > 0;
-        self.consumes |= self.session.consumer_count() > 0;
+        self.consumes |= self.session.client.consumer_count() > 0;
         self.has_returns |= counts.unroutable_returned > 0;
-        self.unacked.update(&counts, &self.session);
-        self.accounting.record_publishes(&counts, &self.session);
+        self.unacked.update(&counts, &self.session.client);
+        self.accounting
+            .record_publishes(&counts, &self.session.client);
         self.server.metrics.count(&counts);
         let unroutable = counts.unroutable_dropped + counts.unroutable_returned;
         if unroutable > 0 {
@@ -154,30 +155,38 @@ impl<S: ClientStream> Connection<S> {
                 routing_key,
             }) = self.output.misrouted.take()
             {
-                dropped.record_misrouted(self.session.vhost(), &exchange, Some(&routing_key));
+                dropped.record_misrouted(
+                    self.session.client.vhost(),
+                    &exchange,
+                    Some(&routing_key),
+                );
             }
-            dropped.record_unroutable(self.session.vhost(), unroutable);
+            dropped.record_unroutable(self.session.client.vhost(), unroutable);
         }
         for notice in self.output.notices.drain(..) {
-            log_notice(&notice, &self.session, self.user.as_deref());
+            log_notice(&notice, &self.session.client, self.user.as_deref());
         }
         for queue in self.output.purges.drain(..) {
-            audit_log::purged(self.session.user(), self.session.vhost(), &queue);
+            audit_log::purged(
+                self.session.client.user(),
+                self.session.client.vhost(),
+                &queue,
+            );
         }
         // A connection that closes before login keeps its pre-login slot, because it can still fill
         // buffers until the socket is closed.
-        if self.session.is_open() {
+        if self.session.client.is_open() {
             self.accounting.end_handshake();
         }
-        self.accounting.record_objects(&self.session);
+        self.accounting.record_objects(&self.session.client);
         self.accounting
-            .record_deferred(self.session.deferred_bytes());
+            .record_deferred(self.session.client.deferred_bytes());
         if self.accounting.record_input(self.input_bytes()) {
             self.pause(HoldReason::InputMemory, INPUT_MEMORY_PAUSE);
         }
-        if self.session.is_closed() {
+        if self.session.client.is_closed() {
             // A client that closes the connection gets more time to read the reply, for slow links.
-            let time_limit = if self.session.has_client_left() {
+            let time_limit = if self.session.client.phase() == Phase::Left {
                 SEND_TIMEOUT
             } else {
                 CLOSE_TIMEOUT
@@ -187,33 +196,33 @@ impl<S: ClientStream> Connection<S> {
             // because it may reconnect immediately.
             self.accounting.opened = None;
         } else if let Some(opened) = &mut self.accounting.opened {
-            opened.keep_channels(self.session.channel_count());
+            opened.keep_channels(self.session.client.channel_count());
         }
     }
 
     /// Adds the session's publishes to the statistics of their exchanges.
     pub(super) fn count_exchanges(&mut self) {
-        let counts = self.session.take_exchange_counts();
+        let counts = self.session.client.take_exchange_counts();
         self.server
             .statistics
             .exchanges
-            .add(self.session.vhost(), counts);
+            .add(self.session.client.vhost(), counts);
     }
 }
 
 /// Logs why the session closed a channel or the connection. `claimed` is the unauthenticated user
 /// name.
-fn log_notice(notice: &Notice, session: &Session, claimed: Option<&str>) {
-    let user = if session.user().is_empty() {
+fn log_notice(notice: &Notice, client: &Client, claimed: Option<&str>) {
+    let user = if client.user().is_empty() {
         claimed.unwrap_or_default()
     } else {
-        session.user()
+        client.user()
     };
     match notice.cause {
         // Failed logins are already in the audit log.
-        Some((method, ReplyCode::AccessRefused)) if !session.user().is_empty() => {
+        Some((method, ReplyCode::AccessRefused)) if !client.user().is_empty() => {
             let object = Object {
-                vhost: session.vhost(),
+                vhost: client.vhost(),
                 name: "",
             };
             audit_log::refused(user, method, object, &notice.text);

@@ -57,7 +57,7 @@ impl<S: ClientStream> Connection<S> {
     }
 
     pub(super) fn statistics(&self) -> SessionStatistics {
-        let mut statistics = self.session.statistics();
+        let mut statistics = self.session.client.statistics();
         if self.lagging.is_some() && statistics.state == ConnectionState::Running {
             statistics.state = ConnectionState::Flow;
         }

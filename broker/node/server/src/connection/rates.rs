@@ -11,7 +11,8 @@ impl<S: ClientStream> Connection<S> {
     /// Counts a read against the rate limits. Returns when the connection may read again, or `None`
     /// if it needn't wait.
     pub(super) fn consume_rates(&self, bytes: usize) -> Option<Instant> {
-        let has_publishes = self.output.counts.received > 0 || self.session.publish_bytes() > 0;
+        let has_publishes =
+            self.output.counts.received > 0 || self.session.client.publish_bytes() > 0;
         // Acknowledgements and heartbeats do not count as published bytes.
         let of_vhost = match self.vhost_rate() {
             Some(rate) if has_publishes || self.has_large_frame() => Some(rate),

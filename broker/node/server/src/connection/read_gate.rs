@@ -100,7 +100,7 @@ impl<S: ClientStream> Connection<S> {
     /// The task also reports two waits during which it does nothing at all: for the inbox of a busy
     /// shard, and for the leader's lease.
     pub(super) fn hold_reason(&self) -> Option<HoldReason> {
-        if self.session.is_blocked() {
+        if self.session.client.is_blocked() {
             return Some(self.blocked_reason());
         }
         if let Some(pause) = self.active_pause() {
@@ -109,11 +109,11 @@ impl<S: ClientStream> Connection<S> {
         if !self.accepts_requests() {
             return Some(HoldReason::UnreadOutput);
         }
-        if self.session.is_waiting() || self.session.is_closed() {
+        if self.session.client.is_waiting() || self.session.client.is_closed() {
             return Some(HoldReason::PendingRequest);
         }
         // The session's only other reason not to read is too many unconfirmed publishes.
-        if !self.session.is_reading() {
+        if !self.session.client.is_reading() {
             return Some(HoldReason::BusyQueues);
         }
         None
@@ -168,12 +168,13 @@ impl<S: ClientStream> Connection<S> {
         };
         self.session.set_alarm(reason, &mut self.output);
         self.session
+            .client
             .set_vhost_full(quota.is_some_and(VhostQuota::is_full));
-        let is_publisher = self.publishes || self.session.publish_bytes() > 0;
+        let is_publisher = self.publishes || self.session.client.publish_bytes() > 0;
         if alarms.is_hard_stop() && is_publisher {
             self.session.block(&mut self.output);
         }
-        self.session.set_memory_low(alarms.is_hard_stop());
+        self.session.client.set_memory_low(alarms.is_hard_stop());
         self.return_delivery_credit();
     }
 
@@ -183,7 +184,7 @@ impl<S: ClientStream> Connection<S> {
         self.alarms.borrow().reason().is_some()
             || quota.is_some_and(|quota| quota.alarm().is_some())
             // A commit can wait for space before the virtual host is full.
-            || self.session.is_blocked()
+            || self.session.client.is_blocked()
     }
 
     fn is_exempt_from_alarms(&self) -> bool {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use warren_engine::overload::stored_bytes::Access;
 use warren_engine::overload::vhost_quotas::{Reservation, VhostQuota};
 use warren_engine::overload::workers::Worker;
-use warren_session::{Counts, Session, SpaceAnswer, SpaceRequest};
+use warren_session::{Client, Counts, SpaceAnswer, SpaceRequest};
 
 /// What a connection does, which decides whether it may use the reserve of a full virtual host.
 #[derive(Debug)]
@@ -93,14 +93,9 @@ impl ConnectionSpace {
         SpaceAnswer::Granted
     }
 
-    /// Counts publishes that were sent to the shards, and releases the reservations that `session`
+    /// Counts publishes that were sent to the shards, and releases the reservations that `client`
     /// no longer needs.
-    pub(super) fn record(
-        &mut self,
-        quota: Option<&VhostQuota>,
-        counts: &Counts,
-        session: &Session,
-    ) {
+    pub(super) fn record(&mut self, quota: Option<&VhostQuota>, counts: &Counts, client: &Client) {
         if let Some(quota) = quota {
             if counts.received > 0 && !quota.is_full() && matches!(self.role, Role::Unknown) {
                 self.role = Role::Publisher;
@@ -108,10 +103,10 @@ impl ConnectionSpace {
             let are_granted = !self.reservations.is_empty() || self.commit.is_some();
             quota.record_publishes(counts, are_granted);
         }
-        if !session.has_unfinished_publishes() {
+        if !client.has_unfinished_publishes() {
             self.reservations.clear();
         }
-        if !session.is_waiting() {
+        if !client.is_waiting() {
             self.commit = None;
         }
     }

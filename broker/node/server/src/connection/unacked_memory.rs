@@ -4,7 +4,7 @@
 //! memory. It is charged as [incomplete input](warren_engine::overload::input_memory), because only the
 //! client can release it.
 
-use warren_session::{Counts, Session};
+use warren_session::{Client, Counts};
 
 /// Deliveries between measurements while a session has few unacknowledged messages.
 const CHECK_DELIVERIES: u64 = 128;
@@ -31,11 +31,11 @@ impl UnackedMemory {
     }
 
     /// Measures again if the memory may be significant.
-    pub(super) fn update(&mut self, counts: &Counts, session: &Session) {
+    pub(super) fn update(&mut self, counts: &Counts, client: &Client) {
         self.deliveries += counts.delivered - counts.delivered_no_ack;
         self.deliveries += HOLDER_DELIVERIES * (counts.got + counts.consumers_cancelled);
         if self.bytes > 0 || self.deliveries >= CHECK_DELIVERIES {
-            self.bytes = session.unacked_memory_bytes().saturating_sub(FREE_BYTES);
+            self.bytes = client.unacked_memory_bytes().saturating_sub(FREE_BYTES);
             self.deliveries = 0;
         }
     }
