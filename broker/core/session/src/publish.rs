@@ -16,7 +16,7 @@ use crate::direct_reply::send_replies;
 use crate::misrouted::{Misrouted, is_mistake};
 use crate::properties::{CheckedProperties, stored_header};
 use crate::publish_once::repeatable_random;
-use crate::route_cache::{PublishAddress, Publisher, RoutingProperties};
+use crate::route_cache::{PublishAddress, Publisher, RoutingProperties, exchange_name};
 use crate::shard_inputs::{Parts, Payload, batch_kind, split_into_batches};
 use crate::trace::MessageView;
 use crate::{ChannelCounters, Client, ClientEvent, SessionContext, SessionOutput};
@@ -175,6 +175,8 @@ impl Client {
             vhost: &self.vhost,
         };
         let routes = if let Some(queue) = options.queue {
+            // The name isn't used for routing, but it is stored with the message.
+            exchange_name(published.exchange)?;
             let address = PublishAddress {
                 exchange: b"",
                 routing_key: queue.as_bytes(),

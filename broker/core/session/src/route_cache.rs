@@ -369,7 +369,8 @@ impl RouteCache {
     }
 }
 
-fn exchange_name(bytes: &[u8]) -> Result<&str, Exception> {
+/// Checks that the name of an exchange is UTF-8, which the message log relies on.
+pub(super) fn exchange_name(bytes: &[u8]) -> Result<&str, Exception> {
     let text = "the name of the exchange is not UTF-8";
     core::str::from_utf8(bytes).map_err(|_| Exception::connection(ReplyCode::SyntaxError, text))
 }

@@ -122,6 +122,7 @@ impl<'a> Parts<'a> {
         attributes: Attributes<'a>,
     ) -> Self {
         debug_assert!(exchange.len() <= u8::MAX.into() && routing_key.len() <= u16::MAX.into());
+        debug_assert!(str::from_utf8(exchange).is_ok(), "a replay would reject it");
         let head = PublishHead {
             // The casts are lossless: names come from short strings or stored messages, and the
             // header and body are bounded by frame-max and the maximum message size.

@@ -1,5 +1,6 @@
 //! Messages from another queue keep their exchange and routing key.
 
+use warren_amqp::content::{encode_body_frames, encode_header};
 use warren_amqp::{BasicProperties, Table, TableBuilder, ToClient, ToServer, basic, channel};
 
 use super::test_broker::*;
@@ -32,6 +33,34 @@ fn moved_message_goes_to_the_declared_queue_with_its_old_address() {
     assert_eq!(message.exchange, "gone");
     assert_eq!(message.routing_key, b"orders.new");
     assert_eq!(broker.count(ME, "copy"), (0, 0));
+}
+
+/// Routing, which would reject the name, is skipped. A restart couldn't replay such a message.
+#[test]
+fn moved_message_needs_a_utf8_exchange_name() {
+    let mut broker = TestBroker::new();
+    let mover = broker.connect();
+    let scopes = "tag:impersonator configure:*/* write:*/*/* read:*/*/*";
+    broker.log_in_by_token(mover, "mover", 100_000, scopes);
+    broker.call(mover, 1, ToServer::ChannelOpen(OPEN));
+    broker.queue(mover, "moved");
+    let address = basic::Publish {
+        exchange: "?",
+        ..to_queue("")
+    };
+    let mut bytes = std::vec![];
+    ToServer::BasicPublish(address).encode(1, &mut bytes);
+    let name = bytes.iter().position(|byte| *byte == b'?');
+    bytes[name.expect("the frame has the name")] = 0xff;
+    encode_header(1, 1, &persistent(), &mut bytes);
+    encode_body_frames(1, b"m", 4_096, &mut bytes);
+    broker.send_bytes(mover, &bytes);
+    assert_eq!(broker.count(ME, "moved"), (0, 0));
+    let received = broker.received(mover);
+    assert!(
+        matches!(received[0].method(), ToClient::ConnectionClose(close) if close.reply_code == 502),
+        "{received:?}"
+    );
 }
 
 #[test]
